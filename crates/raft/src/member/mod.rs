@@ -23,6 +23,7 @@ mod proposer;
 mod recovery;
 mod replication;
 mod reporter;
+mod requests;
 mod settings;
 mod stand_in;
 mod status;
@@ -34,13 +35,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
-use bytes::Bytes;
 use natterjack_store::{EntryBody, LogIndex, seeded};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, Raft, RaftMetrics};
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
-use prost::Message;
 
 pub use change::ChangeError;
 #[doc(hidden)]
@@ -60,12 +59,12 @@ pub use status::{NeedsSnapshot, Status};
 
 use leadership::voter::{SharedVoting, Voter};
 use log::storage::RaftLog;
+use log::tail::Tail;
 use machine::Machine;
 use proposer::{Proposal, Proposer, send};
 use recovery::Recovery;
 use replication::lazy_replication::LazyReplication;
 use replication::network::Network;
-use replication::wire::{Call, LogEnd, Reply, Response};
 use reporter::Reporter;
 use types::MemberTypes;
 
@@ -160,12 +159,13 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let machine = Machine::new(Arc::clone(&reporter), mark);
         let has_restarted = reporter.vote().is_some();
         let voting = SharedVoting::new::<Rt>(me, reporter.vote());
-        let purged = Arc::default();
+        let (purged, tail) = (Arc::default(), Tail::new(Arc::clone(&storage)));
         let log = RaftLog {
             me,
             purged: Arc::clone(&purged),
             voting: Arc::clone(&voting),
             storage: Arc::clone(&storage),
+            tail: Arc::clone(&tail),
             reporter: Arc::clone(&reporter),
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
@@ -194,10 +194,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             call,
             is_managed,
         );
-        let voter = Arc::new(Voter {
-            recovery: Arc::clone(&recovery),
-            voting,
-        });
+        let voter = Voter::new(&recovery, voting, tail);
         Ok(Self {
             me,
             recovery,
@@ -242,7 +239,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Enables lazy replication: in a busy group, followers that the quorum does not need receive entries up to 50 ms
-    /// late, several at once. That suits groups whose followers serve no reads. Off by default.
+    /// late, several at once, and all followers apply them up to 50 ms late. That suits groups whose followers serve no
+    /// reads. Off by default.
     pub fn set_lazy_replication(&self, is_enabled: bool) {
         self.lazy_replication.set(is_enabled);
     }
@@ -383,117 +381,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.reporter.last_applied().0 >= self.catch_up_to.load(Ordering::Relaxed)
     }
 
-    /// Handles a request that another member sent through its [`Transport`], and returns the response.
-    ///
-    /// # Errors
-    /// When the request is malformed or from another epoch, or this member has stopped.
-    pub async fn answer(&self, request: Bytes) -> io::Result<Bytes> {
-        self.handle(Call::from_request(request)?).await
-    }
-
-    /// Like [`Self::answer`], for a transport that has authenticated its `caller`.
-    ///
-    /// # Errors
-    /// As [`Self::answer`], and when the request names another server as its sender.
-    pub async fn answer_from(&self, caller: ServerId, request: Bytes) -> io::Result<Bytes> {
-        let call = Call::from_request(request)?;
-        if call.sender().is_some_and(|(sender, _)| sender != caller) {
-            let text = "the request is made in the name of another server";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
-        }
-        self.handle(call).await
-    }
-
-    async fn handle(&self, call: Call) -> io::Result<Bytes> {
-        let to_io_error = |error: &dyn fmt::Display| io::Error::other(error.to_string());
-        self.check_epoch(&call)?;
-        let sender = call.sender().map(|(server, _)| server);
-        let has_waiting_reads = self.take_waiting_reads(&call);
-        let reply = match call {
-            Call::Append(append) => {
-                self.min_matched.store(append.min_matched, Ordering::Relaxed);
-                if !append.is_empty() {
-                    // The leader still has the next entries, so no snapshot is needed.
-                    *self.needs_snapshot.lock() = None;
-                }
-                let committed = append.committed;
-                let request = append.into_raft::<Rt>()?;
-                let commit = request.leader_commit.map_or(0, |id| id.index.saturating_add(1));
-                self.leader_commit
-                    .fetch_max(commit.max(committed), Ordering::Relaxed);
-                if let Some(commit) = self.leader_commit() {
-                    self.catch_up_to.fetch_min(commit.0, Ordering::Relaxed);
-                }
-                let reply = self.voter.append(request).await;
-                self.has_leader_contact.store(reply.is_ok(), Ordering::Relaxed);
-                reply?
-            }
-            Call::RequestVote(vote_request) if !self.recovery.may_vote_for(vote_request.last()) => {
-                self.recovery.record_candidate(sender);
-                Reply::refused(self.reporter.vote(), self.recovery.storage.extent().last)
-            }
-            Call::QueryLogEnd(_) => {
-                if self.reporter.leader_term().is_some() {
-                    // The caller may have missed the last entry or its commit.
-                    self.act(ElectionAction::Beat);
-                }
-                let last = self.recovery.storage.extent().last;
-                let mut log_end = LogEnd::new(self.reporter.leader_term().is_some(), last);
-                log_end.servers.extend(self.status().members.all());
-                Reply::LogEnd(log_end)
-            }
-            Call::RequestVote(vote_request) if vote_request.pre => {
-                self.voter.pre_vote(&vote_request.into_raft()?)
-            }
-            Call::RequestVote(vote_request) => self.voter.vote(vote_request.into_raft()?).await?,
-            Call::TransferLeader(transfer) => {
-                let request = transfer.into_raft::<Rt>()?;
-                // A new replica may be asked to lead as soon as it has the leader's whole log. That also completes its
-                // recovery.
-                if *request.to_node_id() == self.me
-                    && self.last().is_some()
-                    && request.last_log_id().copied().map(Position::from_raft) == self.last()
-                {
-                    self.finish_recovery();
-                }
-                Reply::TransferAccepted(
-                    !self.is_recovering()
-                        && self
-                            .raft
-                            .handle_transfer_leader(request)
-                            .await
-                            .map_err(|e| to_io_error(&e))?
-                            .is_ok(),
-                )
-            }
-            Call::SnapshotRequired(notice) => {
-                let (vote, at) = notice.read()?;
-                self.on_snapshot_required(vote, at)
-            }
-        };
-        let response = Response {
-            reply: Some(reply),
-            has_waiting_reads,
-        };
-        Ok(response.encode_to_vec().into())
-    }
-
-    /// Handles the leader's notice that it has purged the entries which this member needs, and has a checkpoint at
-    /// `at`.
-    fn on_snapshot_required(&self, vote: Vote, at: LogIndex) -> Reply {
-        if let Some(own) = self.reporter.vote().filter(|own| own.term > vote.term) {
-            return Reply::higher(own);
-        }
-        let is_applied = self
-            .reporter
-            .applied_state()
-            .at
-            .is_some_and(|own| own.index >= at);
-        let leader = vote.server;
-        *self.needs_snapshot.lock() = (!is_applied).then_some(NeedsSnapshot { leader, at });
-        Reply::HasSnapshot(is_applied)
-    }
-
     /// Ends recovery, so that the member votes again. For an owner that knows that nothing was lost, for example
     /// because the group did not exist yet.
     pub fn finish_recovery(&self) {
@@ -542,6 +429,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Status of this member and its group.
     #[must_use]
     pub fn status(&self) -> Status {
+        let tail = self.voter.tail.last();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: types::RaftLogId| Position::from_raft(id).index;
@@ -558,7 +446,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             leads: metrics.state.is_leader() && may_lead,
             serves,
             term: metrics.current_term,
-            last: metrics.last_log_index.map(|n| LogIndex(n + 1)),
+            last: metrics.last_log_index.map(|n| LogIndex(n + 1)).max(tail),
             purged: metrics.purged.map(index),
             committed: metrics.last_applied.map(index),
             members,
@@ -572,6 +460,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Stops this member. Its log remains on disk, and no more events are delivered.
     pub async fn stop(&self) {
         self.reporter.stop();
+        self.voter.tail.stop();
         // Spawned so that it cannot be cancelled: after a cancelled `shutdown`, later openraft calls panic.
         let raft = self.raft.clone();
         let _ended = Rt::spawn(async move { drop(raft.shutdown().await) }).await;

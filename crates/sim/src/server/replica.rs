@@ -399,6 +399,8 @@ impl SimReplica {
         self.upkeep_at = time::now() + UPKEEP_INTERVAL;
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.driver.purge_log(&mut self.group);
+        // The server switches this with the stream's configuration and consumers. Any setting must be safe.
+        self.driver.member().set_lazy_replication(chance(80));
         // Frequent checkpoints make a server that is down for seconds need entries which its peers have purged.
         if upkeep.wants_checkpoint || has_absences() && chance(25) {
             self.checkpoint();

@@ -21,6 +21,7 @@ use prost::Message as _;
 
 use super::voting::Voting;
 use crate::member::log::body::{Members, Position, ServerId, Vote};
+use crate::member::log::tail::{Offer, Tail};
 use crate::member::proposer::send;
 use crate::member::recovery::Recovery;
 use crate::member::replication::wire::{Call, Reply, Request, RequestVote, Response};
@@ -67,9 +68,18 @@ pub(crate) struct Voter<Rt: AsyncRuntime> {
     /// Provides the member's handles to openraft, the log and the transport.
     pub(crate) recovery: Arc<Recovery<Rt>>,
     pub(crate) voting: Arc<SharedVoting>,
+    pub(crate) tail: Arc<Tail>,
 }
 
 impl<Rt: AsyncRuntime> Voter<Rt> {
+    pub(crate) fn new(recovery: &Arc<Recovery<Rt>>, voting: Arc<SharedVoting>, tail: Arc<Tail>) -> Arc<Self> {
+        Arc::new(Self {
+            recovery: Arc::clone(recovery),
+            voting,
+            tail,
+        })
+    }
+
     fn term(&self) -> u64 {
         self.recovery.reporter.vote().map_or(0, |vote| vote.term)
     }
@@ -90,20 +100,64 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         metrics.state.is_leader() && acked_at.is_some_and(|at| at.elapsed() < LEASE)
     }
 
-    /// Handles an append request or a heartbeat.
-    pub(crate) async fn append(&self, request: AppendEntriesRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
-        let (leader, is_heartbeat) = (Vote::from_raft(request.vote), request.entries.is_empty());
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let last = last.or(request.prev_log_id);
-        let last = last.map_or(LogIndex(0), |id| Position::from_raft(id).index);
-        let is_current = leader.term >= self.term();
+    /// Queues entries of the tail for openraft.
+    fn pass(&self, request: AppendEntriesRequest<MemberTypes<Rt>>) {
+        send(&self.recovery.raft, self.recovery.raft.append_entries(request));
+    }
+
+    /// Must precede every message to openraft that may change the vote.
+    pub(crate) fn close_tail(&self) {
+        self.tail.close(|request| self.pass(request));
+    }
+
+    /// Handles an append request or a heartbeat. With `may_defer`, its entries may wait in the [`Tail`].
+    pub(crate) async fn append(
+        &self,
+        request: AppendEntriesRequest<MemberTypes<Rt>>,
+        may_defer: bool,
+    ) -> io::Result<Reply> {
+        let leader = Vote::from_raft(request.vote);
+        let last_id = request.entries.last().map(|entry| entry.log_id);
+        let last_id = last_id.or(request.prev_log_id);
+        let last = last_id.map_or(LogIndex(0), |id| Position::from_raft(id).index);
+        let (is_current, now) = (leader.term >= self.term(), self.voting.now());
         let generation = {
             let mut voting = self.voting.lock();
             if is_current {
-                voting.renew_lease(self.voting.now());
+                voting.renew_lease(now);
             }
             voting.generation()
         };
+        let response = match self.tail.offer(request, may_defer, now, |batch| self.pass(batch)) {
+            Offer::Stored(durable) => {
+                let stored = durable.await.map_err(io::Error::other).flatten();
+                // openraft learns of a failed write when it appends the same entries.
+                stored.inspect_err(|_| self.close_tail())?;
+                AppendEntriesResponse::Success
+            }
+            Offer::Declined(request, ticket) => {
+                // Boxed, so that the future of a stored request stays small.
+                let response = Box::pin(self.forward(request, leader, last)).await?;
+                if let Some(last) = last_id.filter(|_| may_defer && response.is_success()) {
+                    self.tail.open(ticket, leader.to_raft(), last);
+                }
+                response
+            }
+        };
+        if response.is_success() {
+            self.voting.lock().acknowledge(generation, leader, last);
+        }
+        Ok(Reply::appended(response))
+    }
+
+    /// Lets openraft answer a request from `leader` that ends with `last`.
+    async fn forward(
+        &self,
+        request: AppendEntriesRequest<MemberTypes<Rt>>,
+        leader: Vote,
+        last: LogIndex,
+    ) -> io::Result<AppendEntriesResponse<MemberTypes<Rt>>> {
+        let is_heartbeat = request.entries.is_empty();
         let mut response = pin!(self.recovery.raft.append_entries(request));
         let response = if !is_heartbeat {
             response.await
@@ -114,11 +168,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         } else {
             response.await
         };
-        let response = response.map_err(|error| io::Error::other(error.to_string()))?;
-        if matches!(response, AppendEntriesResponse::Success) {
-            self.voting.lock().acknowledge(generation, leader, last);
-        }
-        Ok(Reply::appended(response))
+        response.map_err(|error| io::Error::other(error.to_string()))
     }
 
     /// Handles a pre-vote request, without waiting for openraft or the disk.
@@ -150,6 +200,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
             let mut voting = self.voting.lock();
             let may_vote = voting.may_vote(self.voting.now(), own_term, term, is_transfer);
             may_vote.then(|| {
+                self.close_tail();
                 voting.begin_vote();
                 (&mut response).now_or_never()
             })
@@ -177,6 +228,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
     fn elect(&self, generation: u64) {
         let mut voting = self.voting.lock();
         if voting.generation() == generation && voting.wants_election(self.voting.now()) {
+            self.close_tail();
             voting.begin_vote();
             send(&self.recovery.raft, self.recovery.raft.trigger().elect(false));
         }

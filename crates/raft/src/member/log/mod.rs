@@ -4,3 +4,4 @@ pub(super) mod applied_state;
 pub(super) mod body;
 pub(super) mod journal_log;
 pub(super) mod storage;
+pub(super) mod tail;

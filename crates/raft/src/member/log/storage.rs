@@ -13,6 +13,7 @@ use openraft::{AsyncRuntime, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::body::{Body, Position, ServerId, Vote};
+use super::tail::Tail;
 use crate::member::leadership::voter::SharedVoting;
 use crate::member::reporter::Reporter;
 use crate::member::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
@@ -30,6 +31,15 @@ pub struct Record {
     pub at: Position,
     /// The content of the entry.
     pub body: Body,
+}
+
+impl Record {
+    pub(super) fn from_raft(entry: RaftEntry) -> Self {
+        Self {
+            at: Position::from_raft(entry.log_id),
+            body: entry.payload,
+        }
+    }
 }
 
 /// The bounds of a log, and its vote.
@@ -108,6 +118,7 @@ async fn durably(write: impl FnOnce(Done)) -> io::Result<()> {
 #[derive(Debug, Clone)]
 pub(crate) struct RaftLog {
     pub(crate) storage: Arc<dyn LogStorage>,
+    pub(crate) tail: Arc<Tail>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) voting: Arc<SharedVoting>,
     pub(crate) me: ServerId,
@@ -192,6 +203,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
+        self.tail.before_change()?;
         let vote = Vote::from_raft(*vote);
         self.voting.lock().begin_sync(self.voting.now());
         self.reporter.voted(vote);
@@ -207,18 +219,15 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let record = |entry: RaftEntry| Record {
-            at: Position::from_raft(entry.log_id),
-            body: entry.payload,
-        };
-        let entries = entries.into_iter().map(record).collect();
-        self.storage
+        let entries = entries.into_iter().map(Record::from_raft).collect();
+        self.tail
             .append(entries, Box::new(move |result| callback.io_completed(result)));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> Result<(), io::Error> {
         let from = last.map_or(LogIndex(1), |id| Position::from_raft(id).index.next());
+        self.tail.before_change()?;
         self.storage.cut(from);
         Ok(())
     }

@@ -43,7 +43,7 @@ impl LazyReplication {
         self.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
     }
 

@@ -65,6 +65,8 @@ struct State {
     durable: Image,
     queue: VecDeque<(Write, Option<Done>)>,
     is_syncing: bool,
+    /// Whether the next sync reports an error.
+    fails_next: bool,
     /// Incremented by each power cut. A sync from an earlier generation never completes.
     generation: u64,
     /// Duration of a sync, or `None` for a random one.
@@ -107,6 +109,10 @@ impl SimLog {
         (state.current.vote, state.durable.vote) = (None, None);
     }
 
+    pub(super) fn fail_next_sync(&self) {
+        self.state.lock().fails_next = true;
+    }
+
     fn push(&self, write: Write, done: Option<Done>) {
         let mut state = self.state.lock();
         state.current.apply(&write);
@@ -132,11 +138,19 @@ impl SimLog {
             round.iter().for_each(|(write, _)| state.durable.apply(write));
             state.is_syncing = !state.queue.is_empty();
             let is_over = !state.is_syncing;
+            let fails = std::mem::take(&mut state.fails_next);
+            let result = || {
+                if fails {
+                    Err(io::Error::other("a bad disk"))
+                } else {
+                    Ok(())
+                }
+            };
             drop(state);
             round
                 .into_iter()
                 .filter_map(|(_, done)| done)
-                .for_each(|done| done(Ok(())));
+                .for_each(|done| done(result()));
             if is_over {
                 return;
             }

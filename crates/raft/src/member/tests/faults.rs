@@ -229,9 +229,12 @@ fn body_size(body: &EntryBody) -> usize {
 }
 
 /// Publishes under power cuts, slow disks and partitions. After healing, every acknowledged message must be on all
-/// servers.
+/// servers. Odd seeds use lazy replication.
 pub(super) async fn chaos<D: Disk>(seed: u64) {
     let world = World::<Recorder<D>>::bootstrap(&ALL).await;
+    if seed % 2 == 1 {
+        world.enable_lazy_replication();
+    }
     let mut acknowledged = BTreeSet::new();
     let mut answers: Vec<(u64, OutcomeReceiver)> = Vec::new();
     let end = world::now() + ms(8000);
@@ -297,7 +300,7 @@ fn nothing_acknowledged_is_lost_under_random_faults() {
     let seeds = std::env::var("NATTERJACK_SEEDS")
         .ok()
         .and_then(|n| n.parse().ok());
-    for seed in 0..seeds.unwrap_or(4) {
+    for seed in 0..seeds.unwrap_or(6) {
         SimRuntime::with_seed(seed).block_on(chaos::<disk::SimLog>(seed));
     }
 }

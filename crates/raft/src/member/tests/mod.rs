@@ -4,6 +4,7 @@ mod disk;
 mod faults;
 mod reads;
 mod stores;
+mod tail;
 mod timing;
 mod world;
 

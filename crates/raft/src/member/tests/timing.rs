@@ -1,8 +1,9 @@
 //! Tests of slow disks, slow links and the guarantees of leases.
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use prost::Message as _;
 
-use super::replication::wire::{Append, Request, RequestVote};
+use super::replication::wire::{Append, Call, Reply, Request, RequestVote, Response};
 use super::types::RaftEntry;
 use super::world::{Disk as _, now};
 use super::*;

@@ -95,6 +95,7 @@ struct Shared<A: App> {
     cut: Mutex<BTreeSet<(ServerId, ServerId)>>,
     /// Additional one-way latency of each message.
     link_latency: Mutex<Duration>,
+    is_lazy: Mutex<bool>,
 }
 
 pub(super) struct World<A: App>(Arc<Shared<A>>);
@@ -152,6 +153,7 @@ impl<A: App> World<A> {
             disks: disks.collect(),
             cut: Mutex::default(),
             link_latency: Mutex::default(),
+            is_lazy: Mutex::default(),
         }))
     }
 
@@ -215,6 +217,7 @@ impl<A: App> World<A> {
         )
         .await
         .unwrap();
+        member.set_lazy_replication(*self.0.is_lazy.lock());
         let server = Server {
             member: Arc::new(member),
             app: Arc::new(Mutex::new(app)),
@@ -264,6 +267,14 @@ impl<A: App> World<A> {
     /// Delays every message by `one_way`.
     pub(super) fn set_link_latency(&self, one_way: Duration) {
         *self.0.link_latency.lock() = one_way;
+    }
+
+    /// Enables lazy replication, also for members that start later.
+    pub(super) fn enable_lazy_replication(&self) {
+        *self.0.is_lazy.lock() = true;
+        for server in self.0.servers.lock().values() {
+            server.member.set_lazy_replication(true);
+        }
     }
 
     pub(super) fn heal(&self) {

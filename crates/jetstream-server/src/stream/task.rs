@@ -8,6 +8,7 @@
 //! Other tasks send it a [`TaskRequest`](super::requests::TaskRequest). The parts of the task each own the state of one
 //! job, and get the [`StreamContext`] as an argument.
 
+mod batch_delay;
 pub(crate) mod consumer_creation;
 pub(crate) mod consumer_groups;
 mod consumer_routing;
@@ -157,6 +158,7 @@ impl StreamTask {
             let due = [
                 self.cx.deadline_ns(time::now()),
                 self.reads.deadline_ns(),
+                self.proposals.deadline_ns(),
                 Some(self.policies.due_at),
                 self.consumer_groups.deadline_ns(&self.cx),
             ];

@@ -17,6 +17,8 @@ const CHANGES_DELAY_NS: u64 = 10_000_000;
 pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
 /// Time until a removal that the log refused is proposed again, nanoseconds.
 const REMOVAL_RETRY_DELAY_NS: u64 = 1_000_000_000;
+/// Size from which a batch gains nothing from waiting for more messages, bytes.
+const DELAYED_BYTES_MAX: usize = 64 * 1024;
 /// Estimated memory of an entry besides its body, bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// Memory assumed for an ack that waits for its confirmation, bytes.
@@ -64,6 +66,16 @@ impl StreamGroup {
         self.consumers.changed_bytes()
             + changes
             + (self.ack_replies.len() + served + ack_replies) * ACK_REPLY_BYTES
+    }
+
+    /// The number of publishes to acknowledge in the next entry, unless that entry should not wait, and in flight.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_acks(&self) -> (Option<usize>, usize) {
+        let is_alone = self.closed.is_empty() && self.commands.is_empty() && self.ack_replies.is_empty();
+        let may_wait = is_alone && self.batch.bytes() < DELAYED_BYTES_MAX && !self.batch_is_full();
+        let in_flight = self.in_flight.iter().map(|(.., waiters)| waiters.acks.len());
+        (may_wait.then_some(self.open_waiters.acks.len()), in_flight.sum())
     }
 
     /// Takes the next entry to propose, if any.

@@ -11,6 +11,7 @@ use natterjack_raft::ProposeError;
 use natterjack_store::{AppendError, LogIndex};
 
 use super::StreamTask;
+use super::batch_delay::BatchDelay;
 use super::context::StreamContext;
 use super::log::Log;
 use crate::stream::inbox::Item;
@@ -25,6 +26,7 @@ pub(crate) struct Proposals {
     in_flight: VecDeque<LogIndex>,
     continuations: HashMap<Ticket, Continuation>,
     next_ticket: u64,
+    delay: BatchDelay,
 }
 
 impl Proposals {
@@ -33,7 +35,13 @@ impl Proposals {
             in_flight: VecDeque::new(),
             continuations: HashMap::new(),
             next_ticket: 1,
+            delay: BatchDelay::default(),
         }
+    }
+
+    /// When delayed messages must be proposed.
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.delay.deadline_ns()
     }
 
     /// Whether no entry of a standalone stream waits for the disk.
@@ -135,10 +143,21 @@ impl StreamTask {
         }
     }
 
-    /// Writes proposals to the log, unless the store is overloaded.
+    /// Writes proposals to the log, unless the store is overloaded or the [`BatchDelay`] waits for more messages.
     pub(super) fn write_proposals(&mut self, now: Now) {
-        if !self.cx.group.store().is_behind() {
+        if self.cx.group.store().is_behind() {
+            return;
+        }
+        // A standalone stream's messages are gathered by the journal.
+        if matches!(self.cx.log, Log::Solo(_)) {
+            return self.force_write_proposals(now);
+        }
+        let (now_ns, (queued, in_flight)) = (clock::mono(), self.cx.group.pending_acks());
+        if !self.proposals.delay.should_wait(now_ns, queued, in_flight) {
             self.force_write_proposals(now);
+            self.proposals
+                .delay
+                .on_proposed(now_ns, self.cx.group.pending_acks().1);
         }
     }
 

@@ -47,11 +47,10 @@ impl Pair {
         at
     }
 
-    async fn assert_no_commit(&self, within: Duration) -> OutcomeReceiver {
+    async fn assert_no_commit(&self, within: Duration) {
         let mut outcome = self.world.publish(self.leader, b"waits").unwrap();
         sleep(within).await;
         assert!(outcome.try_recv().is_err());
-        outcome
     }
 }
 
@@ -72,9 +71,14 @@ fn the_last_entry_of_a_burst_is_applied_without_further_entries() {
 fn an_entry_is_acknowledged_only_when_it_is_durable() {
     with_pair(async |pair| {
         pair.world.disk(pair.follower).set_latency(Some(ms(300)));
-        let outcome = pair.assert_no_commit(ms(10)).await;
-        assert!(pair.follower().voter.tail.last().is_some());
+        let start = world::now();
+        let outcome = pair.world.publish(pair.leader, b"waits").unwrap();
+        while pair.follower().voter.tail.last().is_none() {
+            assert!(world::now() < start + ms(10), "the entry is not in the tail");
+            sleep(Duration::from_micros(50)).await;
+        }
         outcome.await.unwrap().unwrap();
+        assert!(world::now() >= start + ms(300));
         let durable = pair.world.disk(pair.follower).durable();
         assert_eq!(durable.last(), Some(&Body::Entry(message(b"waits"))));
     });

@@ -108,8 +108,14 @@ pub(crate) async fn subscriber(world: World, spec: Spec, name: String, number: u
         let mut left = batch;
         while left > 0
             && let Some(Some(delivery)) = timeout(end.saturating_sub(now()), inbox_rx.recv()).await
-            && let Some(reply) = delivery.reply
         {
+            let Some(reply) = delivery.reply else {
+                // The status may end an earlier pull. Dropping the deliveries behind it can repeat with every ack wait.
+                if inbox_rx.is_empty() {
+                    break;
+                }
+                continue;
+            };
             left -= 1;
             sleep(us(random(500))).await;
             acknowledge(&world, &spec, home, &name, &reply);

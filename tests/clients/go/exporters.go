@@ -5,6 +5,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net"
@@ -135,6 +136,15 @@ func fillFleet(b *bench, url string, size int) {
 	})
 }
 
+// storedMessages is the number of messages in all streams of one server.
+func storedMessages(monitor string) int {
+	answer := got(http.Get(monitor + "/jsz"))
+	defer answer.Body.Close()
+	var page struct{ Messages int }
+	must(json.NewDecoder(answer.Body).Decode(&page))
+	return page.Messages
+}
+
 // figures are metrics by name and labels.
 type figures map[string]float64
 
@@ -254,6 +264,10 @@ func look(b *bench, binary string, size int) seen {
 		}
 	}()
 	fillFleet(b, members[0].client, size)
+	// A follower applies the last messages a little later, and its figures must not change between two scrapes.
+	for _, member := range members {
+		eventually("the replicas", startLimit, func() bool { return storedMessages(member.monitor) == 30 })
+	}
 	var found seen
 	for _, member := range members {
 		found.exporter = exporter(member.monitor)

@@ -5,8 +5,8 @@
 //! publishers therefore commits sooner than many small ones. Elsewhere, and for publishers that do not wait, the delay
 //! only adds latency. So the latency is measured with and without it, and the delay backs off unless it pays.
 
-/// Number of concurrent messages from which the delay is tried.
-const MESSAGES_MIN: usize = 3;
+/// Number of concurrent messages from which the delay is tried. With fewer, trying it would show in tail latencies.
+const MESSAGES_MIN: usize = 6;
 /// Number of messages that ends the delay.
 const MESSAGES_MAX: usize = 64;
 /// Upper bound of the delay, which is otherwise twice the latency of undelayed entries.
@@ -268,5 +268,16 @@ mod tests {
             let all = latencies(MANY_CORES, true, &arrivals, |_| None);
             assert!(all[all.len() * 99 / 100] < 800, "{interval}");
         }
+    }
+
+    #[test]
+    fn a_low_rate_is_never_delayed_on_a_slow_disk() {
+        let slow_disk = Cluster {
+            shared: 10,
+            parallel: 3000,
+        };
+        let arrivals: Vec<u64> = (0..DURATION).step_by(1000).collect();
+        let all = latencies(slow_disk, true, &arrivals, |_| None);
+        assert!(all[all.len() - 1] < 3100);
     }
 }

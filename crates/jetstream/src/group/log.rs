@@ -68,7 +68,7 @@ impl StreamGroup {
             + (self.ack_replies.len() + served + ack_replies) * ACK_REPLY_BYTES
     }
 
-    /// The number of publishes to acknowledge in the next entry, unless that entry should not wait, and in flight.
+    /// Counts unacknowledged publishes: those of the next entry (`None` if it must not wait), and those in flight.
     #[doc(hidden)]
     #[must_use]
     pub fn pending_acks(&self) -> (Option<usize>, usize) {

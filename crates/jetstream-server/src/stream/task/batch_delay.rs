@@ -5,7 +5,7 @@
 //! publishers therefore commits sooner than many small ones. Elsewhere, and for publishers that do not wait, the delay
 //! only adds latency. So the latency is measured with and without it, and the delay backs off unless it pays.
 
-/// Number of concurrent messages from which the delay is tried. With fewer, trying it would show in tail latencies.
+/// Number of concurrent messages from which a commit counts as busy. Delaying fewer would save too few entries.
 const MESSAGES_MIN: usize = 6;
 /// Number of messages that ends the delay.
 const MESSAGES_MAX: usize = 64;
@@ -16,11 +16,11 @@ const DELAY_NS_MAX: u64 = 5_000_000;
 const SCORE_MAX: u32 = 6;
 /// Added to the score when the expected messages do not arrive in time.
 const TIMEOUT_SCORE: u32 = 3;
-/// Number of commits without a delay that measure the latency of undelayed entries. Also the shortest backoff.
+/// Number of busy commits that measure the latency of undelayed entries. Also the shortest backoff.
 const BASELINE_COMMITS: u32 = 32;
 /// Number of delayed entries after which that latency is measured again.
 const BASELINE_INTERVAL: u32 = 256;
-/// Longest backoff, in commits.
+/// Longest backoff, in busy commits.
 const BACKOFF_MAX: u32 = 16_384;
 
 /// The entry whose latency is being measured.
@@ -28,7 +28,7 @@ const BACKOFF_MAX: u32 = 16_384;
 struct Sample {
     /// When its messages arrived, on average.
     arrived_ns: u64,
-    /// Number of messages that commit until it has, including its own.
+    /// Number of uncommitted messages in this entry and those before it.
     remaining: usize,
     is_delayed: bool,
 }
@@ -43,7 +43,7 @@ struct Held {
 }
 
 /// Decides when queued messages are proposed. Only messages that are to be acknowledged count.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct BatchDelay {
     in_flight: usize,
     /// The most messages that were queued or in flight at a commit since the last proposal.
@@ -60,10 +60,29 @@ pub(super) struct BatchDelay {
     /// Number of delayed entries since the baseline was measured.
     delayed: u32,
     score: u32,
-    /// Number of commits by which the next backoff is extended.
+    /// Number of busy commits by which the next backoff is extended.
     backoff: u32,
-    /// Number of commits that still skip the delay.
+    /// Number of busy commits that still skip the delay.
     skipped: u32,
+}
+
+impl Default for BatchDelay {
+    fn default() -> Self {
+        Self {
+            in_flight: 0,
+            expected: 0,
+            has_committed: false,
+            active_ns: 0,
+            held: None,
+            released_after_ns: None,
+            sample: None,
+            baseline_ns: 0,
+            delayed: 0,
+            score: 0,
+            backoff: 0,
+            skipped: BASELINE_COMMITS,
+        }
+    }
 }
 
 impl BatchDelay {
@@ -101,7 +120,9 @@ impl BatchDelay {
             });
         } else {
             self.expected = 0;
-            self.penalize(if held.is_some() { TIMEOUT_SCORE } else { 0 });
+            if held.is_some() {
+                self.penalize(TIMEOUT_SCORE);
+            }
         }
         self.held.is_some()
     }
@@ -124,7 +145,12 @@ impl BatchDelay {
         let earlier = if self.has_committed { self.expected } else { 0 };
         self.expected = earlier.max(queued + self.in_flight);
         (self.active_ns, self.has_committed) = (now_ns, true);
-        self.skipped = self.skipped.saturating_sub(1);
+        if self.expected >= MESSAGES_MIN {
+            self.skipped = self.skipped.saturating_sub(1);
+        } else if self.skipped < BASELINE_COMMITS {
+            // Only sustained concurrency enables the delay, not the backlog after a stall.
+            self.skipped += 1;
+        }
         let is_committed = |sample: &mut Sample| {
             sample.remaining = sample.remaining.saturating_sub(committed);
             sample.remaining == 0
@@ -188,6 +214,10 @@ mod tests {
     const MANY_CORES: Cluster = Cluster {
         shared: 10,
         parallel: 690,
+    };
+    const SLOW_DISK: Cluster = Cluster {
+        shared: 10,
+        parallel: 3000,
     };
 
     /// Commits the messages that arrive at `arrivals`. Publisher `n` sends another `turnaround(n)` after each
@@ -272,12 +302,22 @@ mod tests {
 
     #[test]
     fn a_low_rate_is_never_delayed_on_a_slow_disk() {
-        let slow_disk = Cluster {
-            shared: 10,
-            parallel: 3000,
-        };
         let arrivals: Vec<u64> = (0..DURATION).step_by(1000).collect();
-        let all = latencies(slow_disk, true, &arrivals, |_| None);
+        let all = latencies(SLOW_DISK, true, &arrivals, |_| None);
         assert!(all[all.len() - 1] < 3100);
+    }
+
+    #[test]
+    fn a_backlog_after_a_stall_does_not_start_the_delay() {
+        let stalled = |at: u64| {
+            if at % 100_000 < 8000 {
+                at + 8000 - at % 100_000
+            } else {
+                at
+            }
+        };
+        let arrivals: Vec<u64> = (0..DURATION).step_by(1000).map(stalled).collect();
+        let run = |has_delay| latencies(SLOW_DISK, has_delay, &arrivals, |_| None);
+        assert!(run(true) == run(false));
     }
 }

@@ -75,9 +75,10 @@ impl Proposals {
         ticket
     }
 
-    /// Drops all continuations, so that their requests get no response.
+    /// Drops all continuations, so that their requests get no response, and ends the delay.
     pub(super) fn abandon(&mut self) {
         self.continuations.clear();
+        self.delay = BatchDelay::default();
     }
 
     /// Appends the pending proposals to a standalone stream's log. Stops at the first that the log rejects, and returns
@@ -148,8 +149,8 @@ impl StreamTask {
         if self.cx.group.store().is_behind() {
             return;
         }
-        // A standalone stream's messages are gathered by the journal.
-        if matches!(self.cx.log, Log::Solo(_)) {
+        // A standalone stream's messages are gathered by the journal, and a follower has none.
+        if matches!(self.cx.log, Log::Solo(_)) || self.cx.is_follower {
             return self.force_write_proposals(now);
         }
         let (now_ns, (queued, in_flight)) = (clock::mono(), self.cx.group.pending_acks());

@@ -12,7 +12,7 @@ use super::replication::wire::{Append, Call, LogEnd, Reply, Response};
 use super::{ElectionAction, Member, NeedsSnapshot, Position, ServerId, Vote};
 
 impl<Rt: AsyncRuntime> Member<Rt> {
-    /// Handles a request that another member sent through its [`Transport`], and returns the response.
+    /// Handles a request that another member sent through its [`Transport`](super::Transport), and returns the response.
     ///
     /// # Errors
     /// When the request is malformed or from another epoch, or this member has stopped.

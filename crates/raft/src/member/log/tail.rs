@@ -2,6 +2,7 @@
 //!
 //! A round through openraft and the driver costs more than storing a small entry. So an append that only continues the
 //! log under the current leader is stored directly, and openraft receives such entries later, as one request.
+//! The tail is open while it stores appends directly, and closed while they all go through openraft.
 //!
 //! Invariant: openraft knows the whole log before it votes or changes the log. Every request that could lead to that
 //! first [closes](Tail::close) the tail. If one did not, the write fails and the member restarts from its disk.
@@ -172,7 +173,7 @@ impl Tail {
         now: Duration,
         pass: impl Fn(Request<Rt>),
     ) -> Offer<Rt> {
-        let deferrable = deferrable(&request).filter(|_| may_defer);
+        let deferrable = if may_defer { deferrable(&request) } else { None };
         let mut state = self.state.lock();
         if state.batch.as_ref().is_some_and(|batch| batch.is_due(now)) {
             state.pass_batch(&pass);
@@ -180,9 +181,10 @@ impl Tail {
         let end = state.open.filter(|(vote, _)| *vote == request.vote);
         let end = end.map(|(_, last)| last);
         if let Some((last, bytes)) = deferrable.filter(|_| end.is_some() && end == request.prev_log_id) {
-            let durable = self.store(&request.entries, Position::from_raft(last).index);
+            let index = Position::from_raft(last).index;
+            let durable = self.store(&request.entries, index);
             state.open = Some((request.vote, last));
-            state.stored = Some(Position::from_raft(last).index);
+            state.stored = Some(index);
             let batch = state.batch.get_or_insert_with(|| Batch {
                 vote: request.vote,
                 prev: request.prev_log_id,

@@ -11,6 +11,7 @@ mod state;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,6 +25,9 @@ pub use staging::HugePages;
 
 /// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.
 pub(crate) const FILL_BYTES: usize = 256 * 1024;
+
+/// Appended data is written back in multiples of this many bytes, so that a partly filled page is not written twice.
+const WRITEBACK_BYTES: u64 = 256 * 1024;
 
 /// Alignment of direct I/O, which bypasses the page cache, in bytes. No disk has larger sectors, and no page is written
 /// partly with direct and partly with buffered I/O.
@@ -141,6 +145,10 @@ pub trait DiskFile: Send + Sync + Debug {
         Ok(false)
     }
 
+    /// Starts writing the buffered bytes in `range` to the device, without waiting. This is only a hint: durability and
+    /// errors are still left to [`Self::sync_data`].
+    fn start_writeback(&self, _range: Range<u64>) {}
+
     /// Syncs the data, and the metadata needed to read it back, like `fdatasync`.
     ///
     /// # Errors
@@ -193,6 +201,21 @@ pub(crate) fn fill_paced(
         }
         at += n as u64;
         pause();
+    }
+    Ok(())
+}
+
+/// Appends with buffered I/O, and starts the writeback of all but a short rest. Otherwise the file's next sync would write
+/// megabytes at once, and the journal's syncs would wait behind them.
+pub(crate) fn write_behind(file: &dyn DiskFile, slices: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
+    let end = at + slices.iter().map(|slice| slice.len() as u64).sum::<u64>();
+    if end == at {
+        return Ok(());
+    }
+    file.write_at(slices, at)?;
+    let complete = at - at % WRITEBACK_BYTES..end - end % WRITEBACK_BYTES;
+    if !complete.is_empty() {
+        file.start_writeback(complete);
     }
     Ok(())
 }

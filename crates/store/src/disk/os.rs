@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -203,6 +204,10 @@ impl DiskFile for OsFile {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
             other => other.map(|()| true),
         }
+    }
+
+    fn start_writeback(&self, range: Range<u64>) {
+        platform().start_writeback(&self.file, range);
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -38,6 +38,9 @@ pub(crate) trait Platform: Sync {
         Ok(false)
     }
 
+    /// Starts writing the cached `range` of `file` to the device, without waiting.
+    fn start_writeback(&self, _file: &File, _range: Range<u64>) {}
+
     /// Maximum number of mappings of a process.
     fn mappings_max(&self) -> usize {
         MAPPINGS_MAX
@@ -98,6 +101,8 @@ impl Platform for Portable {
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use std::os::fd::AsRawFd as _;
+
     use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
     use rustix::io::Errno;
 
@@ -128,6 +133,17 @@ mod linux {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
                 Err(error) => Err(error.into()),
             }
+        }
+
+        fn start_writeback(&self, file: &File, range: Range<u64>) {
+            let (Ok(at), Ok(len)) = (range.start.try_into(), (range.end - range.start).try_into()) else {
+                return;
+            };
+            // With a flag that waits, the call would consume write errors, and the next sync could miss them.
+            let flags = libc::SYNC_FILE_RANGE_WRITE;
+            #[expect(unsafe_code, reason = "rustix does not wrap `sync_file_range`")]
+            // SAFETY: the call takes no pointer, and the descriptor is open.
+            let _best_effort = unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, flags) };
         }
 
         fn mappings_max(&self) -> usize {

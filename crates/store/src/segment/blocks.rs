@@ -20,7 +20,7 @@ use super::pool::{FileCrypto, SegmentContext};
 use super::write::header;
 use super::{BLOCKS_MAGIC, RECORDS_AT, SegmentId};
 use crate::crypto::FILE_KEY_BYTES;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, write_behind};
 use block::{BlockHeader, HEADER_BYTES};
 use table::{BlockLocation, Entry, State, find, is_intact};
 
@@ -159,9 +159,7 @@ impl Blocks {
         let new_end = end + out.len() as u64;
         // Space is reserved first, so that a full disk is an error here and not later.
         file.reserve(new_end)?;
-        if !out.is_empty() {
-            file.write_at(&mut [IoSlice::new(&out)], end)?;
-        }
+        write_behind(file.as_ref(), &mut [IoSlice::new(&out)], end)?;
         let len = usize::try_from(new_end).map_err(io::Error::other)?;
         let map = self.pool.content(&self.path, file.as_ref(), len)?;
         let mut state = self.state.lock();

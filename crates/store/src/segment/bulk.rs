@@ -6,8 +6,8 @@ use std::io::{self, IoSlice};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::DiskFile;
 use crate::disk::direct::DirectWriter;
+use crate::disk::{DiskFile, write_behind};
 
 /// Minimum size of a direct write, bytes.
 const BULK_BYTES_MIN: u64 = 256 * 1024;
@@ -53,12 +53,9 @@ impl BulkWriter {
     }
 }
 
-fn write_plain(file: &dyn DiskFile, records: &[Bytes], at: u64) -> io::Result<()> {
+pub(super) fn write_plain(file: &dyn DiskFile, records: &[Bytes], at: u64) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = records.iter().map(|r| IoSlice::new(r)).collect();
-    if slices.is_empty() {
-        return Ok(());
-    }
-    file.write_at(&mut slices, at)
+    write_behind(file, &mut slices, at)
 }
 
 #[cfg(test)]

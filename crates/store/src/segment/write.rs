@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Blocks, ERASED};
+use super::bulk::write_plain;
 use super::data::Data;
 use super::index::collector::{CollectedSubjects, SubjectCollector, SubjectTable, are_large};
 use super::index::{self, SegmentIndex};
@@ -25,6 +26,8 @@ use crate::segment::deleted::SlotSet;
 const GROW_BYTES_MIN: u64 = 4 * 1024;
 /// Maximum resident bytes of a segment while its index is built.
 const RESIDENT_BYTES_MAX: usize = 1024 * 1024;
+/// A rewrite syncs after this many bytes, so that the journal's syncs do not wait behind the whole file.
+const REWRITE_STEP_BYTES: u64 = 1024 * 1024;
 
 /// The header of a segment file.
 pub(super) fn header(magic: [u8; 8], SegmentId { base, generation }: SegmentId) -> [u8; 32] {
@@ -273,19 +276,24 @@ pub(crate) fn rewrite(
     let (packed, new_offsets) = pack(data, offsets, deleted);
     let len = RECORDS_AT + packed.len() as u64;
     let blocks = target.new_data().blocks();
-    if let Some(blocks) = &blocks {
-        blocks.append(
-            target.disk.as_ref(),
-            RECORDS_AT,
-            &split(packed.into(), &new_offsets),
-        )?;
-    } else {
-        let file_header = header(MAGIC, target.id);
-        let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
-        file.write_at(&mut [IoSlice::new(&file_header), IoSlice::new(&packed)], 0)?;
+    let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
+    if blocks.is_none() {
+        file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
     }
-    let file = target.disk.open_existing(&target.data_path())?;
-    file.sync_data()?;
+    let records = split(packed.into(), &new_offsets);
+    let (mut at, mut rest) = (RECORDS_AT, records.as_slice());
+    loop {
+        let (step, bytes) = take_step(&mut rest);
+        match &blocks {
+            Some(blocks) => blocks.append(target.disk.as_ref(), at, step)?,
+            None => write_plain(file.as_ref(), step, at)?,
+        }
+        file.sync_data()?;
+        at += bytes;
+        if rest.is_empty() {
+            break;
+        }
+    }
     target.disk.sync_dir(&target.dir)?;
     seal(
         target,
@@ -295,6 +303,16 @@ pub(crate) fn rewrite(
         &new_offsets,
         &CollectedSubjects::default(),
     )
+}
+
+/// Takes about [`REWRITE_STEP_BYTES`] from the front of `records`. Returns them with their size.
+fn take_step<'a>(records: &mut &'a [Bytes]) -> (&'a [Bytes], u64) {
+    let (mut count, mut bytes) = (0, 0);
+    while let Some(record) = records.get(count).filter(|_| bytes < REWRITE_STEP_BYTES) {
+        count += 1;
+        bytes += record.len() as u64;
+    }
+    (records.split_off(..count).unwrap_or_default(), bytes)
 }
 
 /// Splits `packed` at `offsets`, which ascend.

@@ -9,7 +9,7 @@ use super::bloom::{Bloom, fingerprint_of};
 use super::footer::{self, FOOTER_AAD, Footer};
 use super::run::{BLOCK_BYTES, Fence, Run, RunFile, RunFolder};
 use crate::crypto::{FILE_KEY_BYTES, Sealer};
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, write_behind};
 
 /// Size of writes, bytes.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -97,7 +97,7 @@ impl RunWriter {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        self.file.write_at(&mut [IoSlice::new(&self.out)], self.len)?;
+        write_behind(self.file.as_ref(), &mut [IoSlice::new(&self.out)], self.len)?;
         self.len += self.out.len() as u64;
         self.out.clear();
         Ok(())

@@ -5,93 +5,18 @@
     reason = "a test ends where something is not as it should be"
 )]
 
-use std::io::{self, IoSlice};
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use natterjack_store::{
-    Disk, DiskFile, EntryBody, GroupId, Health, IgnoreRemoved, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions,
-};
+use natterjack_store::{EntryBody, GroupId, Health, IgnoreRemoved, Seq, Store, StoreOptions, StreamOptions};
 
+use super::probe::ProbeDisk;
 use crate::commit::{batch, commit};
-
-/// A disk whose mappings can be switched off.
-#[derive(Debug, Clone, Default)]
-struct Unmapped(Arc<AtomicBool>);
-
-#[derive(Debug)]
-struct File(Arc<dyn DiskFile>, Arc<AtomicBool>);
-
-impl Disk for Unmapped {
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        OsDisk.create_dir_all(path)
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        OsDisk.list(path)
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(File(OsDisk.open(path)?, Arc::clone(&self.0))))
-    }
-
-    fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(File(OsDisk.open_existing(path)?, Arc::clone(&self.0))))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        OsDisk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        OsDisk.remove(path)
-    }
-
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        OsDisk.remove_dir_all(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        OsDisk.sync_dir(path)
-    }
-}
-
-impl DiskFile for File {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buffer, offset)
-    }
-
-    fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        self.0.write_at(slices, offset)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn reserve(&self, len: u64) -> io::Result<()> {
-        self.0.reserve(len)
-    }
-
-    fn map(&self, len: usize) -> io::Result<Bytes> {
-        if self.1.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::OutOfMemory.into());
-        }
-        self.0.map(len)
-    }
-}
 
 fn check(compress: bool) {
     const COUNT: u64 = 400;
     let folder = tempfile::tempdir().unwrap();
-    let disk = Unmapped::default();
+    let disk = ProbeDisk::default();
     let options = StreamOptions {
         segment_bytes: 32 * 1024,
         ..StreamOptions::default()
@@ -102,7 +27,7 @@ fn check(compress: bool) {
     log.set_compression(compress);
     for seq in 1..=COUNT {
         // Half way there are no mappings left.
-        disk.0.store(seq > COUNT / 2, Ordering::Relaxed);
+        disk.0.refuses_mappings.store(seq > COUNT / 2, Ordering::Relaxed);
         let entry = commit(
             &group,
             EntryBody::Messages(batch(Seq(seq), &seq.to_le_bytes().repeat(200))),

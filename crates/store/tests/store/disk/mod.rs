@@ -5,3 +5,5 @@ mod full;
 mod mappings;
 mod passing;
 mod power;
+mod probe;
+mod writeback;

@@ -53,7 +53,7 @@ impl BulkWriter {
     }
 }
 
-pub(super) fn write_plain(file: &dyn DiskFile, records: &[Bytes], at: u64) -> io::Result<()> {
+fn write_plain(file: &dyn DiskFile, records: &[Bytes], at: u64) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = records.iter().map(|r| IoSlice::new(r)).collect();
     write_behind(file, &mut slices, at)
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Blocks, ERASED};
-use super::bulk::write_plain;
 use super::data::Data;
 use super::index::collector::{CollectedSubjects, SubjectCollector, SubjectTable, are_large};
 use super::index::{self, SegmentIndex};
@@ -27,7 +26,7 @@ const GROW_BYTES_MIN: u64 = 4 * 1024;
 /// Maximum resident bytes of a segment while its index is built.
 const RESIDENT_BYTES_MAX: usize = 1024 * 1024;
 /// A rewrite syncs after this many bytes, so that the journal's syncs do not wait behind the whole file.
-const REWRITE_STEP_BYTES: u64 = 1024 * 1024;
+const REWRITE_STEP_BYTES: usize = 1024 * 1024;
 
 /// The header of a segment file.
 pub(super) fn header(magic: [u8; 8], SegmentId { base, generation }: SegmentId) -> [u8; 32] {
@@ -277,22 +276,9 @@ pub(crate) fn rewrite(
     let len = RECORDS_AT + packed.len() as u64;
     let blocks = target.new_data().blocks();
     let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
-    if blocks.is_none() {
-        file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
-    }
-    let records = split(packed.into(), &new_offsets);
-    let (mut at, mut rest) = (RECORDS_AT, records.as_slice());
-    loop {
-        let (step, bytes) = take_step(&mut rest);
-        match &blocks {
-            Some(blocks) => blocks.append(target.disk.as_ref(), at, step)?,
-            None => write_plain(file.as_ref(), step, at)?,
-        }
-        file.sync_data()?;
-        at += bytes;
-        if rest.is_empty() {
-            break;
-        }
+    match &blocks {
+        Some(blocks) => rewrite_blocks(target, file.as_ref(), blocks, &split(packed.into(), &new_offsets))?,
+        None => rewrite_plain(target, file.as_ref(), &packed)?,
     }
     target.disk.sync_dir(&target.dir)?;
     seal(
@@ -305,14 +291,41 @@ pub(crate) fn rewrite(
     )
 }
 
-/// Takes about [`REWRITE_STEP_BYTES`] from the front of `records`. Returns them with their size.
-fn take_step<'a>(records: &mut &'a [Bytes]) -> (&'a [Bytes], u64) {
-    let (mut count, mut bytes) = (0, 0);
-    while let Some(record) = records.get(count).filter(|_| bytes < REWRITE_STEP_BYTES) {
-        count += 1;
-        bytes += record.len() as u64;
+fn rewrite_plain(target: &Target, file: &dyn DiskFile, packed: &[u8]) -> io::Result<()> {
+    file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
+    let mut at = RECORDS_AT;
+    for step in packed.chunks(REWRITE_STEP_BYTES) {
+        if at > RECORDS_AT {
+            file.sync_data()?;
+        }
+        file.write_at(&mut [IoSlice::new(step)], at)?;
+        at += step.len() as u64;
     }
-    (records.split_off(..count).unwrap_or_default(), bytes)
+    file.sync_data()
+}
+
+/// Steps end at a record's end, because a block holds whole records. Without records, one step writes the header.
+fn rewrite_blocks(
+    target: &Target,
+    file: &dyn DiskFile,
+    blocks: &Blocks,
+    mut records: &[Bytes],
+) -> io::Result<()> {
+    let mut at = RECORDS_AT;
+    loop {
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(record) = records.get(count).filter(|_| bytes < REWRITE_STEP_BYTES) {
+            count += 1;
+            bytes += record.len();
+        }
+        let (step, rest) = records.split_at(count);
+        blocks.append(target.disk.as_ref(), at, step)?;
+        file.sync_data()?;
+        if rest.is_empty() {
+            return Ok(());
+        }
+        (at, records) = (at + bytes as u64, rest);
+    }
 }
 
 /// Splits `packed` at `offsets`, which ascend.

@@ -1,19 +1,27 @@
 //! Puts an entry into the journal and waits until it is on disk.
 
+use std::ops::Range;
 use std::sync::mpsc;
 
 use natterjack_store::{AppendError, Batch, BatchBuilder, Committed, EntryBody, Log, NewRecord, Seq};
 
 /// A batch of one message.
 pub(crate) fn batch(seq: Seq, payload: &[u8]) -> Batch {
+    batch_of(seq.0..seq.0 + 1, |_| payload)
+}
+
+/// A batch of the messages `seqs`.
+pub(crate) fn batch_of<P: AsRef<[u8]>>(seqs: Range<u64>, payload: impl Fn(u64) -> P) -> Batch {
     let mut builder = BatchBuilder::default();
-    assert!(builder.push(&NewRecord {
-        seq,
-        ts_ns: 1,
-        subject: b"s",
-        payload,
-        ..NewRecord::default()
-    }));
+    for seq in seqs {
+        assert!(builder.push(&NewRecord {
+            seq: Seq(seq),
+            ts_ns: 1,
+            subject: b"s",
+            payload: payload(seq).as_ref(),
+            ..NewRecord::default()
+        }));
+    }
     builder.finish()
 }
 

@@ -13,11 +13,11 @@ use memchr::memmem;
 use natterjack_store::disk::read_file;
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Committed, Disk, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord,
-    OsDisk, Seq, Store, StoreOptions, StreamOptions,
+    Committed, Disk, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, OsDisk, Seq, Store,
+    StoreOptions, StreamOptions,
 };
 
-use crate::commit::commit;
+use crate::commit::{batch_of, commit};
 
 const STREAM: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
@@ -98,17 +98,7 @@ impl World {
 
     fn append(&mut self, count: u64) {
         let first = self.log.state().last_seq.0 + 1;
-        let mut builder = BatchBuilder::default();
-        for seq in first..first + count {
-            assert!(builder.push(&NewRecord {
-                seq: Seq(seq),
-                ts_ns: 1,
-                subject: b"s",
-                payload: &payload(seq),
-                ..NewRecord::default()
-            }));
-        }
-        self.commit(EntryBody::Messages(builder.finish()));
+        self.commit(EntryBody::Messages(batch_of(first..first + count, payload)));
     }
 
     fn erase(&mut self, seq: u64) {

@@ -8,12 +8,11 @@
 use std::sync::Arc;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, IgnoreRemoved, MsgStore, NewRecord, Seq, Store, StoreOptions,
-    StreamOptions,
+    EntryBody, GroupId, IgnoreRemoved, MsgStore, Seq, Store, StoreOptions, StreamOptions,
 };
 
 use super::probe::{Event, ProbeDisk};
-use crate::commit::commit;
+use crate::commit::{batch_of, commit};
 
 const MIB: u64 = 1 << 20;
 const BATCH: u64 = 200;
@@ -33,8 +32,10 @@ fn settle(store: &Store, stream: &mut dyn MsgStore, now_ns: i64) {
     }
 }
 
-/// The most bytes that one of `events` flushes to the device, and the sum of all. Writeback only counts if it is
-/// `paced`, that is, spread over time by the arrival of messages.
+/// Returns the size of the largest flush among `events`, and the bytes flushed in all.
+///
+/// A sync always counts as a flush. Starting writeback only counts if the writes are `paced` by arriving messages: a
+/// rewrite would start all of it at once, and so fill the device's queue.
 fn flushed(events: &[Event], paced: bool) -> (u64, u64) {
     let (mut written, mut flushed, mut largest) = (0, 0, 0);
     for event in events {
@@ -61,20 +62,8 @@ fn check(compress: bool) {
         .unwrap();
     stream.set_compression(compress);
     for first in (1..=COUNT).step_by(BATCH.try_into().unwrap()) {
-        let mut batch = BatchBuilder::default();
-        for seq in first..first + BATCH {
-            assert!(batch.push(&NewRecord {
-                seq: Seq(seq),
-                ts_ns: 1,
-                subject: b"s",
-                payload: &payload(seq),
-                ..NewRecord::default()
-            }));
-        }
-        stream.append(
-            &commit(&log, EntryBody::Messages(batch.finish())).unwrap(),
-            &mut IgnoreRemoved,
-        );
+        let body = EntryBody::Messages(batch_of(first..first + BATCH, payload));
+        stream.append(&commit(&log, body).unwrap(), &mut IgnoreRemoved);
         settle(&store, stream.as_mut(), 1);
     }
     let is_kept = |seq: &u64| seq % 4 == 1;

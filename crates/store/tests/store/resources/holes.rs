@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, LogIndex, MsgStore, NewRecord, OsDisk, Seq,
-    Store, StoreOptions, StreamOptions, SyncMode,
+    EntryBody, GroupId, Health, IgnoreRemoved, LogIndex, MsgStore, OsDisk, Seq, Store, StoreOptions,
+    StreamOptions, SyncMode,
 };
 use natterjack_subject::FilterSet;
 
-use crate::commit::commit;
+use crate::commit::{batch_of, commit};
 
 const STREAM: GroupId = GroupId(1);
 const MESSAGES: u64 = 2_000_000;
@@ -70,17 +70,7 @@ fn more_than_a_million_holes_take_a_bit_each() {
     let (group, mut log) = store.create_stream(STREAM, &StreamOptions::default()).unwrap();
     let mut round = 1;
     for first in (1..=MESSAGES).step_by(usize::try_from(BATCH).unwrap()) {
-        let mut builder = BatchBuilder::default();
-        for seq in first..first + BATCH {
-            assert!(builder.push(&NewRecord {
-                seq: Seq(seq),
-                ts_ns: 1,
-                subject: b"s",
-                payload: b"12345678",
-                ..NewRecord::default()
-            }));
-        }
-        let body = EntryBody::Messages(builder.finish());
+        let body = EntryBody::Messages(batch_of(first..first + BATCH, |_| b"12345678"));
         log.append(&commit(&group, body).unwrap(), &mut IgnoreRemoved);
     }
     tend(&store, log.as_mut(), &mut round, group.last_index());

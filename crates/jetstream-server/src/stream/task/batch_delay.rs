@@ -4,8 +4,9 @@
 //! An entry costs the cluster as much CPU time as about ten messages. Where CPUs are scarce, one entry for all waiting
 //! publishers therefore commits sooner than many small ones. Elsewhere, and for publishers that do not wait, the delay
 //! only adds latency. So the latency is measured with and without it, and the delay backs off unless it pays.
+//! Periods are counted in busy commits: those with at least [`MESSAGES_MIN`] messages queued or in flight.
 
-/// Number of concurrent messages from which a commit counts as busy. Delaying fewer would save too few entries.
+/// Delaying fewer concurrent messages would save too few entries.
 const MESSAGES_MIN: usize = 6;
 /// Number of messages that ends the delay.
 const MESSAGES_MAX: usize = 64;
@@ -43,7 +44,7 @@ struct Held {
 }
 
 /// Decides when queued messages are proposed. Only messages that are to be acknowledged count.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BatchDelay {
     in_flight: usize,
     /// The most messages that were queued or in flight at a commit since the last proposal.
@@ -62,25 +63,26 @@ pub(super) struct BatchDelay {
     score: u32,
     /// Number of busy commits by which the next backoff is extended.
     backoff: u32,
-    /// Number of busy commits that still skip the delay.
-    skipped: u32,
+    skipped: Skipped,
 }
 
-impl Default for BatchDelay {
+/// Number of busy commits that still skip the delay. A new leader starts by measuring its baseline.
+#[derive(Debug)]
+struct Skipped(u32);
+
+impl Default for Skipped {
     fn default() -> Self {
-        Self {
-            in_flight: 0,
-            expected: 0,
-            has_committed: false,
-            active_ns: 0,
-            held: None,
-            released_after_ns: None,
-            sample: None,
-            baseline_ns: 0,
-            delayed: 0,
-            score: 0,
-            backoff: 0,
-            skipped: BASELINE_COMMITS,
+        Self(BASELINE_COMMITS)
+    }
+}
+
+impl Skipped {
+    /// Only sustained concurrency enables the delay, not the backlog after a stall.
+    fn on_commit(&mut self, is_busy: bool) {
+        if is_busy {
+            self.0 = self.0.saturating_sub(1);
+        } else if self.0 < BASELINE_COMMITS {
+            self.0 += 1;
         }
     }
 }
@@ -103,7 +105,7 @@ impl BatchDelay {
         }
         self.in_flight = in_flight;
         let held = self.held.take();
-        let is_enabled = self.skipped == 0 && self.expected >= MESSAGES_MIN;
+        let is_enabled = self.skipped.0 == 0 && self.expected >= MESSAGES_MIN;
         let Some(queued) = queued.filter(|queued| is_enabled && *queued > 0) else {
             return false;
         };
@@ -145,12 +147,7 @@ impl BatchDelay {
         let earlier = if self.has_committed { self.expected } else { 0 };
         self.expected = earlier.max(queued + self.in_flight);
         (self.active_ns, self.has_committed) = (now_ns, true);
-        if self.expected >= MESSAGES_MIN {
-            self.skipped = self.skipped.saturating_sub(1);
-        } else if self.skipped < BASELINE_COMMITS {
-            // Only sustained concurrency enables the delay, not the backlog after a stall.
-            self.skipped += 1;
-        }
+        self.skipped.on_commit(self.expected >= MESSAGES_MIN);
         let is_committed = |sample: &mut Sample| {
             sample.remaining = sample.remaining.saturating_sub(committed);
             sample.remaining == 0
@@ -177,15 +174,15 @@ impl BatchDelay {
         }
         self.delayed += 1;
         if self.delayed >= BASELINE_INTERVAL {
-            (self.delayed, self.skipped) = (0, BASELINE_COMMITS);
+            (self.delayed, self.skipped) = (0, Skipped::default());
         }
     }
 
     fn penalize(&mut self, score: u32) {
         self.score += score;
         if self.score >= SCORE_MAX {
-            self.skipped = BASELINE_COMMITS + self.backoff;
-            self.backoff = (4 * self.skipped).min(BACKOFF_MAX);
+            self.skipped = Skipped(BASELINE_COMMITS + self.backoff);
+            self.backoff = (4 * self.skipped.0).min(BACKOFF_MAX);
             (self.score, self.delayed) = (0, 0);
         }
     }

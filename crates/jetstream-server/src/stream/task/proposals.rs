@@ -75,7 +75,7 @@ impl Proposals {
         ticket
     }
 
-    /// Drops all continuations, so that their requests get no response, and ends the delay.
+    /// Drops all continuations, so that their requests get no response, and resets the batch delay.
     pub(super) fn abandon(&mut self) {
         self.continuations.clear();
         self.delay = BatchDelay::default();

@@ -91,8 +91,30 @@ impl Client {
         self.send_request(&stored, &headers, message.payload)
     }
 
-    /// Sends the retained messages that match the subscription to `filter`.
-    pub(super) async fn send_retained(&mut self, filter: &str, granted: QoS) {
+    /// The sequence of the last retained message; 0 if there is none or the stream does not respond.
+    pub(super) async fn last_retained(&mut self) -> u64 {
+        match self
+            .api(&format!("STREAM.INFO.{}", record::RETAINED), &Value::Null)
+            .await
+        {
+            Ok(info) if info["state"]["messages"] == 0 => 0,
+            Ok(info) => info["state"]["last_seq"].as_u64().unwrap_or(0),
+            Err(failure) => {
+                self.log_load_failure(&failure);
+                0
+            }
+        }
+    }
+
+    fn log_load_failure(&self, failure: &ApiError) {
+        tracing::error!(
+            "{} - unable to load retained messages: {failure}",
+            self.conn.label()
+        );
+    }
+
+    /// Sends the retained messages up to the sequence `last` that match the subscription to `filter`.
+    pub(super) async fn send_retained(&mut self, filter: &str, granted: QoS, last: u64) {
         let Some(subscription) = self
             .session
             .as_ref()
@@ -104,22 +126,20 @@ impl Client {
         for (filter, _) in covered_subjects(filter) {
             let subject = format!("{}{filter}", record::RETAINED_PREFIX);
             let mut next = 1;
-            while !self.conn.is_closed() {
+            while next <= last && !self.conn.is_closed() {
                 let request = next_request(&subject, next);
                 let endpoint = format!("STREAM.MSG.GET.{}", record::RETAINED);
                 match self.api(&endpoint, &request).await {
                     Ok(found) => {
-                        next = found["message"]["seq"].as_u64().unwrap_or(u64::MAX - 1) + 1;
+                        let sequence = found["message"]["seq"].as_u64();
+                        let Some(sequence) = sequence.filter(|sequence| *sequence <= last) else {
+                            break;
+                        };
+                        next = sequence.saturating_add(1);
                         self.send_one_retained(&found["message"], &filter, granted, consumer);
                     }
                     Err(failure) if failure.code == ApiError::NO_MESSAGE => break,
-                    Err(failure) => {
-                        tracing::error!(
-                            "{} - unable to load retained messages: {failure}",
-                            self.conn.label()
-                        );
-                        return;
-                    }
+                    Err(failure) => return self.log_load_failure(&failure),
                 }
             }
         }

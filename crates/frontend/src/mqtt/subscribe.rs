@@ -43,12 +43,18 @@ impl Client {
         if !self.store_session_if_changed(before).await {
             return;
         }
+        // Read before SUBACK: whatever is retained later reaches the subscriptions as a live message.
+        let last_retained = if accepted.is_empty() {
+            0
+        } else {
+            self.last_retained().await
+        };
         let mut out = Vec::new();
         encode::suback(&mut out, id, &codes);
         trace::sent(&self.conn, || format!("SUBACK pi={id}"));
         self.login.send(&out);
         for (subject, qos) in accepted {
-            self.send_retained(&subject, qos).await;
+            self.send_retained(&subject, qos, last_retained).await;
         }
     }
 

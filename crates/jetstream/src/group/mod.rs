@@ -168,7 +168,7 @@ pub struct StreamGroup {
     /// Reason why the log refused messages, while later ones are still in flight.
     refusal: Option<String>,
     applied: LogIndex,
-    /// Last message in flight whose publisher gets no ack; zero for none.
+    /// See [`Self::awaited_message`]; zero for none.
     last_unacked: Seq,
     json: Vec<u8>,
     restoring: bool,
@@ -285,8 +285,8 @@ impl StreamGroup {
         self.is_idle() && self.commands.is_empty()
     }
 
-    /// The last message in flight that a read must wait for, because its publisher expects no ack. A publisher that
-    /// waits for an ack does not read its message earlier; other readers may, for example after a republish.
+    /// The last message in flight that a read must wait for, because its publisher expects no ack or it is a retained
+    /// MQTT message. A publisher that waits for an ack does not read its message earlier.
     #[must_use]
     pub fn awaited_message(&self) -> Option<Seq> {
         let must_wait = self.last_unacked != Seq::ZERO && !self.is_applied_up_to(self.last_unacked);

@@ -67,10 +67,12 @@ impl StreamGroup {
         {
             fx.out_of_room(error, self.stream.config.storage);
         }
-        let Some(reply) = message.reply.filter(|_| !self.stream.config.no_ack) else {
+        let reply = message.reply.filter(|_| !self.stream.config.no_ack);
+        // MQTT subscribers receive a retained message before it is stored; one that comes too late for that must find it.
+        if reply.is_none() || message.subject.starts_with(b"$MQTT.rmsgs.") {
             self.last_unacked = self.stream.overlay.last_seq;
-            return Some(verdict);
-        };
+        }
+        let Some(reply) = reply else { return Some(verdict) };
         match &verdict {
             Verdict::Stored(seq) | Verdict::Skipped(seq) => {
                 self.open_waiters.ack(reply, *seq, AckDetail::None)

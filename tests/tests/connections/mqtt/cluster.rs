@@ -5,7 +5,7 @@ use std::time::Duration;
 use natterjack_mqtt::QoS;
 use natterjack_tests::{Outcome, Server, cluster, run_within};
 
-use crate::mqtt::{Client, address, text};
+use crate::mqtt::{Client, address, retained, text};
 
 const MQTT: &str = "mqtt { listen: \"127.0.0.1:-1\", js_api_timeout: \"40s\" }\n";
 
@@ -51,5 +51,14 @@ fn a_session_moves_to_another_server() -> Outcome {
         late.subscribe("kept", QoS::AtMostOnce).await?;
         assert_eq!(late.packet().await?, (0x31, [&text("kept")[..], b"3"].concat()));
         Ok(())
+    })
+}
+
+#[test]
+fn retained_messages_that_race_a_subscription_arrive_once() -> Outcome {
+    run_within(Duration::from_secs(90), async {
+        let servers = cluster(3, MQTT).await?;
+        retained::check_publish_after_suback(&servers[0]).await?;
+        retained::check_subscribe_during_store(&servers[1]).await
     })
 }

@@ -1,4 +1,4 @@
-//! Retained MQTT messages: Sparkplug certificates, deletions, and the streams of old nats-servers.
+//! Retained MQTT messages: races with a new subscription, Sparkplug certificates, deletions, and the streams of old nats-servers.
 
 use std::time::Duration;
 
@@ -18,6 +18,63 @@ async fn retain(client: &mut Client, topic: &str, payload: &str) -> Outcome {
         .await?;
     assert_eq!(client.packet().await?.0, 0x40);
     Ok(())
+}
+
+/// Connects a publisher and a subscriber with clean sessions.
+async fn lamp_and_panel(server: &Server) -> Outcome<(Client, Client)> {
+    let at = address(server).await?;
+    let (lamp, _) = Client::join(&at, "lamp", true).await?;
+    let (panel, _) = Client::join(&at, "panel", true).await?;
+    Ok((lamp, panel))
+}
+
+/// A message that is retained after SUBACK arrives live, and not again as a retained message.
+pub(super) async fn check_publish_after_suback(server: &Server) -> Outcome {
+    const TOPICS: usize = 300;
+    let (mut lamp, mut panel) = lamp_and_panel(server).await?;
+    // Sending these takes long enough for the new message to be stored meanwhile.
+    for n in 0..TOPICS {
+        retain(&mut lamp, &format!("old/{n}"), "on").await?;
+    }
+    panel.subscribe("#", QoS::AtMostOnce).await?;
+    retain(&mut lamp, "new", "on").await?;
+    // The response follows the last retained message.
+    panel.send(0xc0, b"").await?;
+    let mut kinds = Vec::new();
+    while kinds.last() != Some(&0xd0) {
+        kinds.push(panel.packet().await?.0);
+    }
+    let count = |kind| kinds.iter().filter(|other| **other == kind).count();
+    assert_eq!((count(0x30), count(0x31)), (1, TOPICS), "live and retained");
+    Ok(())
+}
+
+/// A subscription finds a retained message that is still being stored.
+pub(super) async fn check_subscribe_during_store(server: &Server) -> Outcome {
+    let (mut lamp, mut panel) = lamp_and_panel(server).await?;
+    lamp.subscribe("lamp/+", QoS::AtMostOnce).await?;
+    for n in 0..50 {
+        let topic = format!("lamp/{n}");
+        let body = [text(&topic), b"on".to_vec()].concat();
+        lamp.send(0x31, &body).await?;
+        // Once it has been delivered live, a new subscription can only get it as a retained message.
+        assert_eq!(lamp.packet().await?, (0x30, body.clone()));
+        panel.subscribe(&topic, QoS::AtMostOnce).await?;
+        panel.send(0xc0, b"").await?;
+        assert_eq!(panel.packet().await?, (0x31, body));
+        assert_eq!(panel.packet().await?.0, 0xd0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_retained_after_suback_arrives_once() -> Outcome {
+    check_publish_after_suback(&Server::with_config(CONFIG).await?).await
+}
+
+#[tokio::test]
+async fn a_subscription_finds_a_retained_message_that_is_still_being_stored() -> Outcome {
+    check_subscribe_during_store(&Server::with_config(CONFIG).await?).await
 }
 
 #[tokio::test]

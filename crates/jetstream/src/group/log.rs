@@ -301,7 +301,7 @@ impl StreamGroup {
             (self.stream.overlay.msgs, self.stream.overlay.bytes) = (0, 0);
         }
         if self.awaited_message().is_none() {
-            self.last_unacked = Seq::ZERO;
+            self.last_awaited = Seq::ZERO;
         }
         self.stream.update_usage();
         self.completed.append(&mut waiters.deferred);

@@ -169,7 +169,7 @@ pub struct StreamGroup {
     refusal: Option<String>,
     applied: LogIndex,
     /// See [`Self::awaited_message`]; zero for none.
-    last_unacked: Seq,
+    last_awaited: Seq,
     json: Vec<u8>,
     restoring: bool,
     /// Whether a change to interest retention was proposed, after which no consumer may be unlogged.
@@ -224,7 +224,7 @@ impl StreamGroup {
             changes_due: None,
             refusal: None,
             applied: LogIndex(0),
-            last_unacked: Seq::ZERO,
+            last_awaited: Seq::ZERO,
             json: Vec::new(),
             restoring: false,
             logs_all_consumers: false,
@@ -289,8 +289,8 @@ impl StreamGroup {
     /// MQTT message. A publisher that waits for an ack does not read its message earlier.
     #[must_use]
     pub fn awaited_message(&self) -> Option<Seq> {
-        let must_wait = self.last_unacked != Seq::ZERO && !self.is_applied_up_to(self.last_unacked);
-        must_wait.then_some(self.last_unacked)
+        let must_wait = self.last_awaited != Seq::ZERO && !self.is_applied_up_to(self.last_awaited);
+        must_wait.then_some(self.last_awaited)
     }
 
     /// Returns a token for [`Self::is_removed`] if released messages are still stored. A client that acknowledged them

@@ -70,7 +70,7 @@ impl StreamGroup {
         let reply = message.reply.filter(|_| !self.stream.config.no_ack);
         // MQTT subscribers receive a retained message before it is stored; one that comes too late for that must find it.
         if reply.is_none() || message.subject.starts_with(b"$MQTT.rmsgs.") {
-            self.last_unacked = self.stream.overlay.last_seq;
+            self.last_awaited = self.stream.overlay.last_seq;
         }
         let Some(reply) = reply else { return Some(verdict) };
         match &verdict {
@@ -189,7 +189,7 @@ impl StreamGroup {
             &mut interest_in(retention, &mut self.consumers),
         );
         let Some(reply) = reply else {
-            self.last_unacked = self.stream.overlay.last_seq;
+            self.last_awaited = self.stream.overlay.last_seq;
             return;
         };
         match done {

@@ -159,7 +159,7 @@ impl StreamGroup {
         (self.removal_retry_due, self.changes_due) = (None, None);
         self.removals_done = self.removals;
         self.refusal = None;
-        self.last_unacked = natterjack_store::Seq::ZERO;
+        self.last_awaited = natterjack_store::Seq::ZERO;
         self.stream.atomic_batches.clear();
         if !seeded::has("lost-ids-kept") {
             self.stream.dedup.clear_in_flight();

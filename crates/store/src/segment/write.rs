@@ -291,6 +291,7 @@ pub(crate) fn rewrite(
     )
 }
 
+/// The first step shares its sync with the header, which is synced even without records.
 fn rewrite_plain(target: &Target, file: &dyn DiskFile, packed: &[u8]) -> io::Result<()> {
     file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
     let mut at = RECORDS_AT;

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 const LIMIT: Duration = Duration::from_secs(10);
-/// Sessions wait for requests to streams that a young cluster does not answer at once.
+/// Longer than the default `ack_wait`: a delivery that crosses a disconnect is only resent after that.
 const ANSWER: Duration = Duration::from_secs(40);
 const CONFIG: &str = "mqtt { listen: \"127.0.0.1:-1\", ack_wait: \"3s\" }\n";
 

@@ -1,4 +1,4 @@
-//! Retained MQTT messages: races with a new subscription, Sparkplug certificates, deletions, and the streams of old nats-servers.
+//! Retained MQTT messages: races with subscriptions, Sparkplug certificates, deletions, and old nats-servers' streams.
 
 use std::time::Duration;
 

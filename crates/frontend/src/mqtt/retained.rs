@@ -129,18 +129,17 @@ impl Client {
             while next <= last && !self.conn.is_closed() {
                 let request = next_request(&subject, next);
                 let endpoint = format!("STREAM.MSG.GET.{}", record::RETAINED);
-                match self.api(&endpoint, &request).await {
-                    Ok(found) => {
-                        let sequence = found["message"]["seq"].as_u64();
-                        let Some(sequence) = sequence.filter(|sequence| *sequence <= last) else {
-                            break;
-                        };
-                        next = sequence.saturating_add(1);
-                        self.send_one_retained(&found["message"], &filter, granted, consumer);
-                    }
+                let found = match self.api(&endpoint, &request).await {
+                    Ok(found) => found,
                     Err(failure) if failure.code == ApiError::NO_MESSAGE => break,
                     Err(failure) => return self.log_load_failure(&failure),
-                }
+                };
+                let sequence = found["message"]["seq"].as_u64();
+                let Some(sequence) = sequence.filter(|sequence| *sequence <= last) else {
+                    break;
+                };
+                next = sequence.saturating_add(1);
+                self.send_one_retained(&found["message"], &filter, granted, consumer);
             }
         }
     }

@@ -21,6 +21,7 @@ use natterjack_proto::quote::quote;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
@@ -345,6 +346,16 @@ impl<S: Subscriber> Layer<S> for LoggerLayer {
                 Level::TRACE => is_trace_enabled(),
                 _ => true,
             }
+    }
+
+    /// Without this, each disabled log statement reads its own static flag, and one raft entry passes dozens of them.
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        let settings = LOGGER.get()?.settings.load();
+        Some(match (settings.trace, settings.debug) {
+            (true, _) => LevelFilter::TRACE,
+            (false, true) => LevelFilter::DEBUG,
+            (false, false) => LevelFilter::INFO,
+        })
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {

@@ -254,11 +254,13 @@ impl ServerLink {
         Some(deadline.saturating_sub(self.conn.outbound.blocked_since()?.elapsed()))
     }
 
-    /// Time until the next ping, handshake or write deadline.
-    fn time_left(&self) -> Duration {
+    /// Monotonic time of the next ping, handshake deadline or write deadline.
+    fn due_ns(&self) -> u64 {
         let due = self.keepalive.deadline().min(self.deadline.unwrap_or(u64::MAX));
-        let left = Duration::from_nanos(due.saturating_sub(clock::mono()));
-        left.min(self.write_time_left().unwrap_or(Duration::MAX))
+        let write_ns = self
+            .write_time_left()
+            .and_then(|left| u64::try_from(left.as_nanos()).ok());
+        write_ns.map_or(due, |left| due.min(clock::mono().saturating_add(left)))
     }
 
     fn check_timers(&mut self) {

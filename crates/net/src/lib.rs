@@ -16,4 +16,5 @@ pub mod ocsp;
 pub mod platform;
 pub mod socket;
 pub mod spawn;
+pub mod timer;
 pub mod tls;

@@ -1,14 +1,15 @@
 //! The read loop of a connection to another server: parses operations and hands them to the connection's task.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use natterjack_net::socket::write::SHARE_BYTES_MIN;
+use natterjack_net::timer::Timer;
 use natterjack_proto::Step;
 use natterjack_proto::route::RouteOp;
 use tokio::io::Ready;
-use tokio::time::timeout;
 
 use super::{Refused, ServerLink, wait_ready};
 use crate::conn::{CloseReason, backpressure};
@@ -39,14 +40,17 @@ pub(crate) async fn read_loop(handler: &mut impl LinkHandler) {
     // The handshake may have buffered operations that follow it.
     parse(handler);
     flush_all(handler);
+    let mut timer = Timer::default();
     while !conn.is_closed() {
-        let wait = handler.link().time_left();
-        match timeout(wait, wait_ready(&conn)).await {
-            Ok(Some(Ok(ready))) => on_ready(handler, ready).await,
-            Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
+        let event = timer
+            .timeout(handler.link().due_ns(), pin!(wait_ready(&conn)))
+            .await;
+        match event {
+            Some(Some(Ok(ready))) => on_ready(handler, ready).await,
+            Some(Some(Err(_))) => conn.close(CloseReason::ReadError),
             // Another task has queued interest, or its write blocked.
-            Ok(None) => handler.link().flush(),
-            Err(_) => {}
+            Some(None) => handler.link().flush(),
+            None => {}
         }
         handler.link().check_timers();
     }

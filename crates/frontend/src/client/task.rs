@@ -5,6 +5,7 @@
 //! ```
 //! Reading and parsing are in `read.rs`.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use natterjack_broker::conn::{CloseReason, Conn};
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_net::socket::keepalive::Due;
 use natterjack_net::socket::write::{Backlog, Flushed};
+use natterjack_net::timer::Timer;
 use natterjack_net::{clock, log};
 use natterjack_proto::encode;
 use tokio::io::{Interest, Ready};
@@ -79,6 +81,7 @@ impl Task {
 
     async fn run(&mut self) {
         let conn = Arc::clone(&self.session.conn);
+        let mut timer = Timer::default();
         while !conn.is_closed() {
             if self.session.pending_login.is_some() {
                 self.await_login().await;
@@ -86,7 +89,6 @@ impl Task {
                 self.on_timer();
                 continue;
             }
-            let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
             let interest = if conn.outbound.blocked_since().is_some() {
                 Interest::READABLE | Interest::WRITABLE
             } else {
@@ -98,14 +100,14 @@ impl Task {
                     () = conn.outbound.wake.notified() => None,
                 }
             };
-            let event = timeout(wait, ready).await;
+            let event = timer.timeout(self.deadline(), pin!(ready)).await.flatten();
             // Before reading, so that no operation sent after a reload runs with the old permissions.
             self.session.apply_config();
             match event {
                 _ if conn.is_closed() || self.session.pending_login.is_some() => {}
-                Ok(Some(Ok(ready))) => self.on_ready(ready).await,
-                Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
-                Ok(None) | Err(_) => {}
+                Some(Ok(ready)) => self.on_ready(ready).await,
+                Some(Err(_)) => conn.close(CloseReason::ReadError),
+                None => {}
             }
             self.on_timer();
         }

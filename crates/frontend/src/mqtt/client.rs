@@ -1,9 +1,9 @@
 //! The task of one MQTT client: reads packets, handles them in order, and sends the client its messages.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use natterjack_broker::active_config::ActiveConfig;
@@ -13,8 +13,8 @@ use natterjack_broker::mqtt::trace;
 use natterjack_mqtt::{Packet, PacketError, Parser, Refused, Step, encode, packet};
 use natterjack_net::clock;
 use natterjack_net::socket::write::{Backlog, Flushed};
+use natterjack_net::timer::Timer;
 use tokio::io::{Interest, Ready};
-use tokio::time::timeout;
 
 use super::inbox::{Inbox, Items, OwnedMessage};
 use super::qos2_cache::Qos2Message;
@@ -140,19 +140,21 @@ impl Client {
 
     async fn run(&mut self) {
         let conn = Arc::clone(&self.conn);
+        let mut timer = Timer::default();
         while !conn.is_closed() {
-            let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
             let can_read = self.pending_stores.len() < PENDING_STORES_MAX;
-            let event = timeout(wait, next_event(&conn, &self.inbox, can_read)).await;
+            let event = timer
+                .timeout(self.deadline(), pin!(next_event(&conn, &self.inbox, can_read)))
+                .await;
             // Done first, so that no packet sent after a reload is handled with the old permissions.
             if self.login.refresh().await {
                 self.detach_revoked_consumers();
             }
             match event {
-                Ok(Event::Socket(Ok(ready))) => self.on_ready(ready).await,
-                Ok(Event::Socket(Err(_))) => conn.close(CloseReason::ReadError),
-                Ok(Event::Inbox) => self.drain_inbox(),
-                Ok(Event::Woken) | Err(_) => {}
+                Some(Event::Socket(Ok(ready))) => self.on_ready(ready).await,
+                Some(Event::Socket(Err(_))) => conn.close(CloseReason::ReadError),
+                Some(Event::Inbox) => self.drain_inbox(),
+                Some(Event::Woken) | None => {}
             }
             self.after_event().await;
             if conn.is_evicted.load(Ordering::Acquire) && !conn.is_closed() {

@@ -21,10 +21,10 @@ pub(crate) mod proposals;
 pub(crate) mod pulls;
 pub(crate) mod reads;
 mod replication;
-mod timer;
 mod upkeep;
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,6 +34,7 @@ use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
+use natterjack_net::timer::Timer;
 use tokio::time::timeout;
 
 use self::consumer_creation::CreationQueue;
@@ -49,7 +50,6 @@ use self::proposals::Proposals;
 use self::pulls::Pulls;
 use self::reads::{Consistency, Read, Reads};
 pub(crate) use self::replication::Replication;
-use self::timer::Timer;
 use self::upkeep::{Upkeep, register_store_waker};
 use super::Stream;
 use super::dead_letters::DeadLetterInbox;
@@ -126,7 +126,7 @@ impl StreamTask {
     pub(crate) async fn run(mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
-        let mut timer = Timer::new();
+        let mut timer = Timer::default();
         loop {
             // While the store is overloaded, messages stay in the inbox, which throttles their publishers.
             if self.proposals.is_idle() && self.cx.group.store().is_behind() {
@@ -163,11 +163,9 @@ impl StreamTask {
                 self.consumer_groups.deadline_ns(&self.cx),
             ];
             let due = due.into_iter().flatten().fold(self.upkeep.due_at, u64::min);
-            tokio::select! {
-                biased;
-                () = self.cx.stream.inbox.wait_for_items() => {}
-                () = timer.until(due) => {}
-            }
+            timer
+                .timeout(due, pin!(self.cx.stream.inbox.wait_for_items()))
+                .await;
             // With concurrent publishers, let the other ready connections add their messages to the same entry.
             if self.cx.stream.backlog.unapplied.bytes() > 0
                 && self.cx.stream.inbox.peek(Inbox::is_small_batch)

@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -97,7 +98,7 @@ fn last_of<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) ->
 
 /// The pipelined requests of one connection, until one fails.
 pub(crate) struct AppendPipeline<Rt: AsyncRuntime, S, T> {
-    connection: Connection<T>,
+    connection: Arc<Connection<T>>,
     /// openraft's requests, or `None` once that stream has ended.
     requests: Option<S>,
     queued: Option<Queued<Rt>>,
@@ -120,7 +121,7 @@ where
     /// The pipeline is boxed, since it moves with every response.
     pub(super) fn new(connection: Connection<T>, requests: S) -> Box<Self> {
         Box::new(Self {
-            connection,
+            connection: Arc::new(connection),
             requests: Some(requests),
             queued: None,
             in_flight: VecDeque::new(),
@@ -303,7 +304,8 @@ where
             // Fail the replication stream: if this request succeeded, openraft would retry the purged range forever.
             std::future::ready(Err(io::Error::other("the next entries are purged"))).boxed()
         } else {
-            self.connection.append(body, channel).boxed()
+            let connection = Arc::clone(&self.connection);
+            async move { connection.append(body, channel).await }.boxed()
         };
         // Requests go out when they are first polled, and must do so in order.
         let first = tokio::task::unconstrained(&mut response).poll_unpin(context);
@@ -325,8 +327,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures_util::stream;
     use natterjack_store::{BatchBuilder, NewRecord, Seq};
     use openraft::network::RaftNetworkFactory;
@@ -514,7 +514,7 @@ mod tests {
         let [mut heartbeat, mut stale, later] =
             [connect().await, connect().await, connect().await].map(|connection| {
                 let body = connection.encode(&request(0, 1, 1));
-                connection.append::<TokioRuntime>(body, Channel::Quick).boxed()
+                async move { connection.append::<TokioRuntime>(body, Channel::Quick).await }.boxed()
             });
         assert!((&mut heartbeat).now_or_never().is_none() && (&mut stale).now_or_never().is_none());
         for reply in [Reply::Conflict(true), Reply::Success(true), Reply::Success(true)] {

@@ -194,31 +194,27 @@ impl<T: Transport> Connection<T> {
     /// Sends an encoded append request. A success becomes an error if the follower reported a conflict while the
     /// request was in flight: it may have lost its log in between, and openraft would count the stale success towards a
     /// quorum.
-    pub(super) fn append<Rt: AsyncRuntime>(
+    pub(super) async fn append<Rt: AsyncRuntime>(
         &self,
         request: Bytes,
         channel: Channel,
-    ) -> impl Future<Output = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>> + Send + use<Rt, T> {
-        let connection = self.clone();
-        async move {
-            let conflicts = &connection.conflicts;
-            let conflicts_before = conflicts.load(Ordering::Relaxed);
-            let reply = connection.send(request, channel).await?;
-            match reply {
-                Reply::Conflict(_) => {
-                    conflicts.fetch_add(1, Ordering::Relaxed);
-                }
-                Reply::Success(_) | Reply::Matching(_)
-                    if conflicts.load(Ordering::Relaxed) != conflicts_before =>
-                {
-                    return Err(io::Error::other(
-                        "the member has reported a conflict in the meantime",
-                    ));
-                }
-                _ => {}
+    ) -> io::Result<AppendEntriesResponse<MemberTypes<Rt>>> {
+        let conflicts_before = self.conflicts.load(Ordering::Relaxed);
+        let reply = self.send(request, channel).await?;
+        match reply {
+            Reply::Conflict(_) => {
+                self.conflicts.fetch_add(1, Ordering::Relaxed);
             }
-            reply.into_append_response()
+            Reply::Success(_) | Reply::Matching(_)
+                if self.conflicts.load(Ordering::Relaxed) != conflicts_before =>
+            {
+                return Err(io::Error::other(
+                    "the member has reported a conflict in the meantime",
+                ));
+            }
+            _ => {}
         }
+        reply.into_append_response()
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
 const REMOVAL_RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Size from which a batch gains nothing from waiting for more messages, bytes.
 const DELAYED_BYTES_MAX: usize = 64 * 1024;
+/// Maximum memory of the consumer changes that follow others in flight, bytes. More stay subject to backpressure.
+const PIPELINED_BYTES_MAX: usize = 16 * 1024;
 /// Estimated memory of an entry besides its body, bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// Memory assumed for an ack that waits for its confirmation, bytes.
@@ -116,12 +118,7 @@ impl StreamGroup {
         // A reset waits for earlier consumer changes, since the log might reject those and accept the reset.
         let reset = |(command, _): &(Command, _)| reset_of(command).is_some();
         let is_early = self.replica.is_some() && self.commands.front().is_some_and(reset);
-        if is_early
-            && self
-                .in_flight
-                .iter()
-                .any(|(.., waiters)| waiters.has_consumer_changes)
-        {
+        if is_early && self.has_changes_in_flight() {
             return None;
         }
         if let Some((command, ticket)) = self.commands.pop_front() {
@@ -151,12 +148,24 @@ impl StreamGroup {
         }
     }
 
-    fn take_changes(&mut self, now: Now) -> Option<Proposal> {
-        if self
-            .in_flight
+    fn has_changes_in_flight(&self) -> bool {
+        self.in_flight
             .iter()
             .any(|(.., waiters)| waiters.has_consumer_changes)
-        {
+    }
+
+    /// Whether confirmed acks may follow the changes in flight, so that they can share the same sync. Not in a
+    /// replicated stream, which must retry rejected changes in order, nor after a reset, which may discard them.
+    fn may_pipeline_acks(&self) -> bool {
+        self.replica.is_none()
+            && !self.ack_replies.is_empty()
+            && self.in_flight.len() < IN_FLIGHT_ENTRIES_MAX / 2
+            && self.in_flight.iter().all(|(.., waiters)| waiters.reset.is_none())
+            && self.unlogged_bytes() <= PIPELINED_BYTES_MAX
+    }
+
+    fn take_changes(&mut self, now: Now) -> Option<Proposal> {
+        if self.has_changes_in_flight() && !self.may_pipeline_acks() {
             return None;
         }
         self.retry_removals(now);
@@ -217,11 +226,7 @@ impl StreamGroup {
         if has_changes {
             self.changes_due = Some(0);
         }
-        has_changes
-            || self
-                .in_flight
-                .iter()
-                .any(|(.., waiters)| waiters.has_consumer_changes)
+        has_changes || self.has_changes_in_flight()
     }
 
     /// Proposes refused removals again when their delay is over.

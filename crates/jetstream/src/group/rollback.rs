@@ -30,6 +30,12 @@ impl StreamGroup {
     pub fn failed(&mut self, index: LogIndex, why: &str, fx: &mut dyn Effects) -> Option<(Ticket, Outcome)> {
         let at = self.in_flight.iter().position(|(i, ..)| *i == index)?;
         let (_, body, waiters) = self.in_flight.remove(at)?;
+        if waiters.has_consumer_changes {
+            // A later entry may confirm a repeat of the lost acks. Its clients time out and try again.
+            for (.., later) in self.in_flight.range_mut(at..) {
+                later.ack_replies.clear();
+            }
+        }
         let outcome = self.fail(&body, waiters, why, fx);
         self.roll_back(fx);
         outcome

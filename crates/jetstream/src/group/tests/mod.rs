@@ -270,6 +270,12 @@ impl World {
     }
 
     fn write(&mut self, proposal: Proposal) -> Option<(Ticket, Outcome)> {
+        let index = self.append(proposal);
+        self.group.committed(index, self.now, &mut self.fx)
+    }
+
+    /// Writes `proposal` to the log, and leaves it in flight.
+    fn append(&mut self, proposal: Proposal) -> natterjack_store::LogIndex {
         let (sender, receiver) = mpsc::channel();
         let done = Box::new(move |outcome| sender.send(outcome).unwrap());
         let index = self
@@ -278,7 +284,7 @@ impl World {
             .unwrap();
         self.group.proposed(index, proposal);
         receiver.recv().unwrap().unwrap();
-        self.group.committed(index, self.now, &mut self.fx)
+        index
     }
 
     /// Runs consumers and commits proposals until nothing is left to do.

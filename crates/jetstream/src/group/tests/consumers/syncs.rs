@@ -3,9 +3,11 @@
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::Retention;
+use natterjack_store::LogIndex;
 
 use crate::Command;
 use crate::group::tests::{Outcome, SECOND, World};
+use crate::limits::IN_FLIGHT_ENTRIES_MAX;
 use crate::stream::Incoming;
 
 /// Delivers one message to consumer `id`, and acknowledges it without committing anything.
@@ -59,6 +61,68 @@ fn only_a_confirmed_ack_syncs_the_removal_from_a_work_queue() {
         assert_eq!(next_is_relaxed(&mut world), Some(confirm_to.is_none()));
         assert_eq!(world.group.state().messages, 0);
     }
+}
+
+/// A work queue that has delivered `count` messages. Returns its consumer and their reply subjects.
+fn delivered_jobs(count: usize) -> (World, u32, Vec<String>) {
+    let mut world = World::new(|config| config.retention = Retention::WorkQueue);
+    let id = world.consumer("c", |_| {});
+    for _ in 0..count {
+        world.publish("s.a", "x");
+        world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
+        world.settle();
+    }
+    let replies = world.fx.deliveries.drain(..).map(|delivery| delivery.2).collect();
+    (world, id, replies)
+}
+
+/// Acknowledges a message. If that makes an entry due, appends it without reporting its commit.
+fn propose_ack(world: &mut World, id: u32, reply: &str, confirm_to: Option<&str>) -> Option<LogIndex> {
+    let ack = AckSubject::parse(reply.as_bytes()).unwrap();
+    let body = (b"+ACK".as_slice(), confirm_to.map(str::as_bytes));
+    world.group.on_ack(id, world.now, &ack, body, &mut world.fx);
+    let proposal = world.group.take_proposal(world.now)?;
+    Some(world.append(proposal))
+}
+
+#[test]
+fn confirmed_acks_follow_those_in_flight_and_wait_for_their_own_commit() {
+    let (mut world, id, replies) = delivered_jobs(3);
+    let first = propose_ack(&mut world, id, &replies[0], Some("first")).unwrap();
+    assert_eq!(propose_ack(&mut world, id, &replies[1], None), None);
+    let second = propose_ack(&mut world, id, &replies[2], Some("second")).unwrap();
+    for (index, confirm_to) in [(first, "first"), (second, "second")] {
+        assert_eq!(world.status(confirm_to), None);
+        world.group.committed(index, world.now, &mut world.fx);
+        assert_eq!(world.status(confirm_to), Some(String::new()));
+    }
+    let world = world.crash(|config| config.retention = Retention::WorkQueue);
+    let info = world.group.consumer_info(id, world.now).unwrap();
+    assert_eq!((info.ack_floor.stream_seq, world.group.state().messages), (3, 0));
+}
+
+#[test]
+fn a_repeated_ack_is_not_confirmed_if_the_entry_before_it_fails() {
+    let (mut world, id, replies) = delivered_jobs(1);
+    let [first, repeat] =
+        [(); 2].map(|()| propose_ack(&mut world, id, &replies[0], Some("confirm")).unwrap());
+    world.group.failed(first, "no space", &mut world.fx);
+    world.group.committed(repeat, world.now, &mut world.fx);
+    assert_eq!(world.status("confirm"), None);
+    world.ack(id, &replies[0], "+ACK");
+    assert_eq!(world.status("acked"), Some(String::new()));
+    assert_eq!(world.group.state().messages, 0);
+}
+
+#[test]
+fn confirmed_acks_on_a_stalled_disk_leave_room_for_messages() {
+    let (mut world, id, replies) = delivered_jobs(1);
+    let proposed = (0..100).filter_map(|_| propose_ack(&mut world, id, &replies[0], Some("confirm")));
+    assert_eq!(proposed.count(), IN_FLIGHT_ENTRIES_MAX / 2);
+    assert!(
+        world.group.unlogged_bytes() > 0,
+        "the rest count towards backpressure"
+    );
 }
 
 #[test]

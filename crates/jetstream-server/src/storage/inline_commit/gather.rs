@@ -6,15 +6,14 @@
 /// journal, since a busy stream yields too.
 const QUIET_POLLS: u32 = 4;
 /// Longest time that a round waits for more entries.
-const GATHER_NS_MAX: u64 = 400_000;
+const GATHER_NS_MAX: u64 = 1_000_000;
 /// Number of messages and commands at which a round starts at once. More would save little, and stall async publishers.
-const WAITERS_MAX: u64 = 32;
+const WAITERS_MAX: u64 = 48;
 /// Number of rounds that wait for more entries after a round with several messages.
 const SHARED_ROUNDS: u32 = 8;
-/// Added to the overload score when a round hits its time or size limit. Other synced rounds subtract one.
-const OVERLOAD_STEP: u32 = 4;
-/// Score from which the load is heavy.
-const OVERLOAD_MIN: u32 = 3 * OVERLOAD_STEP;
+/// Overload score from which the load is heavy. A round that hits its time or size limit adds one, and other synced rounds
+/// subtract one: a worker that runs out of work before most rounds is not the bottleneck.
+const OVERLOAD_MIN: u32 = 12;
 /// Maximum score, and so about the number of rounds that it takes to recover.
 const OVERLOAD_MAX: u32 = 64;
 
@@ -23,7 +22,7 @@ const OVERLOAD_MAX: u32 = 64;
 pub(super) enum Load {
     /// One publisher at a time.
     Single,
-    /// Several publishers, and the worker runs out of work before each round.
+    /// Several publishers, and the worker runs out of work before most rounds.
     Light,
     /// More than one worker should handle.
     Heavy,
@@ -62,7 +61,7 @@ impl Gatherer {
         };
         round.waiters = waiters;
         if now_ns >= round.deadline_ns || waiters >= WAITERS_MAX {
-            self.overload = (self.overload + OVERLOAD_STEP).min(OVERLOAD_MAX);
+            self.overload = (self.overload + 1).min(OVERLOAD_MAX);
         } else if waiters == 0 {
             // A round without a sync says nothing about the publishers.
             return Some(self.load());
@@ -135,13 +134,20 @@ mod tests {
     }
 
     #[test]
+    fn bursts_between_short_rounds_are_a_light_load() {
+        let mut gatherer = after_shared_round();
+        for waiters in [56, 8].repeat(100) {
+            assert_eq!(round(&mut gatherer, 1, waiters, QUICK_POLL_NS).2, Load::Light);
+        }
+    }
+
+    #[test]
     fn a_busy_worker_cuts_rounds_short_and_reports_a_heavy_load_until_it_recovers() {
         let mut gatherer = after_shared_round();
-        let busy = [(); 3].map(|()| round(&mut gatherer, 2, 2, GATHER_NS_MAX));
-        assert_eq!(
-            busy,
-            [(2, 1, Load::Light), (2, 1, Load::Light), (2, 1, Load::Heavy)]
-        );
+        for _ in 1..OVERLOAD_MIN {
+            assert_eq!(round(&mut gatherer, 2, 2, GATHER_NS_MAX), (2, 1, Load::Light));
+        }
+        assert_eq!(round(&mut gatherer, 2, 2, GATHER_NS_MAX), (2, 1, Load::Heavy));
         for _ in 0..1000 {
             round(&mut gatherer, 64, 64, QUICK_POLL_NS);
         }

@@ -120,7 +120,7 @@ struct Queue {
     bytes: usize,
     /// Number of messages and commands in `pending` that wait for a sync.
     waiters: u64,
-    /// During a commit delay, the number of `waiters` that ends it. Otherwise 0.
+    /// While a round is delayed or paced, the number of `waiters` that starts it. Otherwise 0.
     awaited: u64,
     /// When the oldest entry in `pending` was queued.
     since: Option<Instant>,
@@ -146,6 +146,7 @@ impl Queue {
     fn push(&mut self, pending: Pending) {
         self.bytes += layout::body_bytes(&pending.body).len();
         self.waiters += pending.waiters();
+        self.since.get_or_insert_with(Instant::now);
         self.pending.push(pending);
     }
 
@@ -344,9 +345,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Queues an entry of a replica. If the journal is closed or poisoned, returns the entry's completion with the
-    /// error.
-    pub(crate) fn append_replica(&self, pending: Pending) -> Result<(), (Completion, AppendError)> {
+    /// Queues an entry of a replica; [`Self::dispatch_replicas`] must follow. If the journal is closed or poisoned,
+    /// returns the entry's completion with the error.
+    pub(crate) fn queue_replica(&self, pending: Pending) -> Result<(), (Completion, AppendError)> {
         let mut queue = self.shared.queue.lock();
         if let Some(why) = &queue.poison {
             return Err((pending.done, AppendError::Poisoned(why.clone())));
@@ -355,8 +356,15 @@ impl Journal {
             return Err((pending.done, AppendError::Closed));
         }
         queue.push(pending);
-        self.shared.dispatch(queue, inline_commit::REPLICA_BYTES_MAX);
         Ok(())
+    }
+
+    /// Starts writing the queued entries of replicas, unless the writer has already taken them.
+    pub(crate) fn dispatch_replicas(&self) {
+        let queue = self.shared.queue.lock();
+        if !queue.pending.is_empty() {
+            self.shared.dispatch(queue, inline_commit::REPLICA_BYTES_MAX);
+        }
     }
 
     /// Offers small rounds to `committer` from now on, unless another committer is already registered.

@@ -52,9 +52,12 @@ pub(crate) struct Log {
 /// Result of queueing a frame. A rejected frame returns its completion.
 type SendResult = Result<(), (Completion, AppendError)>;
 
-/// Completes rejected frames with their error. The log must not be locked.
-fn complete_rejected(refused: Vec<SendResult>) {
-    for (done, why) in refused.into_iter().filter_map(Result::err) {
+/// Unlocks the log, starts writing the queued frames, and completes rejected ones with their error. The writer needs
+/// the log's lock, and would preempt its holder if it were woken earlier.
+fn submit(journal: &Journal, state: MutexGuard<'_, State>, results: impl IntoIterator<Item = SendResult>) {
+    drop(state);
+    journal.dispatch_replicas();
+    for (done, why) in results.into_iter().filter_map(Result::err) {
         done(Err(why));
     }
 }
@@ -167,7 +170,7 @@ impl Log {
         body: EntryBody,
         done: Completion,
     ) -> SendResult {
-        journal.append_replica(Pending {
+        journal.queue_replica(Pending {
             group: self.id,
             index: at.index,
             body,
@@ -204,8 +207,7 @@ impl Log {
     pub(crate) fn register(self: &Arc<Self>, journal: &Journal) {
         let state = self.state.lock();
         let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
-        drop(state);
-        complete_rejected(vec![result]);
+        submit(journal, state, [result]);
     }
 
     pub(super) fn append(self: &Arc<Self>, journal: &Journal, records: Vec<LogRecord>, done: Completion) {
@@ -229,16 +231,14 @@ impl Log {
             // Nothing to append. Write a hard state, so that everything earlier is durable when `done` is called.
             results.push(self.write_hard_state(journal, &state, done));
         }
-        drop(state);
-        complete_rejected(results);
+        submit(journal, state, results);
     }
 
     pub(super) fn save_vote(self: &Arc<Self>, journal: &Journal, vote: Bytes, done: Completion) {
         let mut state = self.state.lock();
         state.vote = vote;
         let result = self.write_hard_state(journal, &state, done);
-        drop(state);
-        complete_rejected(vec![result]);
+        submit(journal, state, [result]);
     }
 
     #[cfg(test)]
@@ -270,8 +270,7 @@ impl Log {
         }
         state.slots.purge(upto);
         let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
-        drop(state);
-        complete_rejected(vec![result]);
+        submit(journal, state, [result]);
     }
 
     pub(super) fn restart(self: &Arc<Self>, journal: &Journal, at: LogId) {
@@ -279,8 +278,7 @@ impl Log {
         state.slots.restart(at);
         state.saved = state.saved.max(at.index);
         let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
-        drop(state);
-        complete_rejected(vec![result]);
+        submit(journal, state, [result]);
     }
 
     pub(super) fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<LogRecord>> {
@@ -295,5 +293,56 @@ impl Log {
     /// Records that the journal has written `frame` at `location`.
     pub(crate) fn written(&self, frame: &Frame, location: EntryLocation) {
         self.state.lock().slots.written(frame, location);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{SyncSender, sync_channel};
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{InlineCommitter, Store, StoreOptions};
+
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    /// Declines every round, and reports whether the log was locked when the round was offered.
+    struct LockProbe(Arc<Log>, SyncSender<bool>);
+
+    impl InlineCommitter for LockProbe {
+        fn offer(&self) -> bool {
+            let _already_reported = self.1.try_send(self.0.state.is_locked());
+            false
+        }
+
+        fn stalls(&self) {}
+    }
+
+    #[test]
+    fn the_log_is_unlocked_before_its_entries_are_dispatched() {
+        let store = Store::open(
+            Arc::new(SimDisk::default()),
+            "/s".as_ref(),
+            &StoreOptions::default(),
+        )
+        .unwrap();
+        let log = store.member_group(GroupId(1)).unwrap();
+        let (reports, was_locked) = sync_channel(1);
+        let _writer = store.enable_inline_commit(Box::new(LockProbe(Arc::clone(log.shared()), reports)));
+        let began = Instant::now();
+        // A round is offered only if it closely follows another.
+        let first_report = (1..).map(LogIndex).find_map(|index| {
+            assert!(began.elapsed() < DEADLINE, "no round was offered");
+            let (at, body) = (LogId { term: 1, index }, LogBody::Own(Bytes::new()));
+            let (done, durable) = sync_channel(1);
+            log.append(
+                vec![LogRecord { at, body }],
+                Box::new(move |result| done.send(result).unwrap()),
+            );
+            durable.recv_timeout(DEADLINE).unwrap().unwrap();
+            was_locked.try_recv().ok()
+        });
+        assert_eq!(first_report, Some(false));
     }
 }

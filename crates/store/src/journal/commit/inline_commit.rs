@@ -4,13 +4,13 @@
 //! The journal thread enables inline commit after a round, if its queue is empty and syncs are fast. It then unlocks
 //! the writer and acts as a watchdog. An append offers its round to the [`InlineCommitter`], which calls
 //! [`InlineWriter::write`]. The journal thread takes over again when an offer is declined, a round is too large or
-//! needs more file space, syncs become slow, other work arrives, or no round starts for [`WATCH_INTERVAL`]. Both
-//! threads take entries from the same queue while holding the writer's lock, so the order is preserved.
+//! needs more file space, syncs become slow or paced, other work arrives, or no round starts for [`WATCH_INTERVAL`].
+//! Both threads take entries from the same queue while holding the writer's lock, so the order is preserved.
 
 use std::cell::Cell;
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -135,10 +135,9 @@ impl InlineWriter {
 }
 
 impl Shared {
-    /// Offers the entry that was just queued to the inline committer if the round has at most `bytes_max`. Otherwise
-    /// wakes the journal thread, unless its commit delay waits for more entries.
+    /// Offers the queued entries to the inline committer if the round has at most `bytes_max`. Otherwise
+    /// wakes the journal thread, unless it waits for more entries.
     pub(in crate::journal) fn dispatch(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
-        queue.since.get_or_insert_with(Instant::now);
         let is_inline = queue.inline.is_enabled
             && queue.bytes <= bytes_max
             && (queue.inline.is_accepted || self.committer.get().is_some_and(|b| b.offer()));
@@ -211,6 +210,7 @@ impl Writer {
 mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
     use std::thread::{ThreadId, current};
+    use std::time::Instant;
 
     use bytes::Bytes;
 

@@ -11,6 +11,7 @@ use super::commit::commit_delay::CommitDelay;
 use super::commit::inline_commit::SyncLatency;
 use super::commit::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
 use super::commit::linking::{bulk_bytes, continues};
+use super::commit::pacing::Pacer;
 use super::commit::retry::Backoff;
 use super::commit::round::{Round, Size, is_command};
 use super::commit::tail::{TailPage, direct_write_bytes};
@@ -62,6 +63,7 @@ pub(super) struct Writer {
     pub(super) witness: Witness,
     pub(super) sync_latency: SyncLatency,
     pub(super) commit_delay: CommitDelay,
+    pub(super) pacer: Pacer,
     direct_writer: DirectWriter,
     pub(super) current: Option<CurrentFile>,
     pub(super) next_lsn: u64,
@@ -122,6 +124,7 @@ impl Writer {
             witness,
             sync_latency: SyncLatency::default(),
             commit_delay: CommitDelay::default(),
+            pacer: Pacer::default(),
             direct_writer: DirectWriter::new(direct_write_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -153,6 +156,7 @@ impl Writer {
             round.push(item);
         }
         let must_sync = round.has_vote || round.sync_waiters > 0 && self.settings.sync == SyncMode::Always;
+        let began = Instant::now();
         let outcome = match self.write_round(&round.frames, must_sync) {
             Err(AppendError::Full) if round.can_retry_without_messages() => {
                 round.refuse_messages();
@@ -167,6 +171,7 @@ impl Writer {
             self.deferred.extend(round.defer_replica_entries());
         }
         if must_sync && outcome.is_ok() {
+            self.pacer.on_sync(began, Instant::now(), round.sync_waiters);
             self.plan_commit_delay(&round);
         }
         round.complete(&outcome);

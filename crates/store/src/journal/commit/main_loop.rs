@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::commit_delay::CommitDelay;
 use super::layout::body_bytes;
+use super::pacing::{self, Pacer};
 use super::round::Round;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
@@ -17,7 +19,7 @@ use crate::journal::{Pending, Queue, SyncMode};
 const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of entries per round.
 const ROUND_FRAMES_MAX: usize = 4096;
-/// Maximum bytes of a round with a commit delay. Larger rounds are limited by bandwidth, which a delay leaves unused.
+/// Maximum bytes of a round that may be delayed. Larger rounds are limited by bandwidth, which a delay leaves unused.
 const DELAYED_BYTES_MAX: usize = 256 * 1024;
 /// Longest time a relaxed entry stays unsynced.
 const RELAXED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -157,10 +159,10 @@ impl Writer {
         loop {
             if queue.waiters > 0
                 && !queue.has_maintenance()
-                && let Some(target) = self.commit_delay.wait_for(Instant::now(), queue.waiters)
+                && let Some((waiters, deadline)) = round_start(&mut self.commit_delay, &self.pacer, &queue)
             {
-                queue.awaited = target.waiters;
-                let _timed_out = self.shared.wake.wait_until(&mut queue, target.deadline);
+                queue.awaited = waiters;
+                let _timed_out = self.shared.wake.wait_until(&mut queue, deadline);
                 queue.awaited = 0;
                 continue;
             }
@@ -237,6 +239,16 @@ impl Writer {
             Vec::new()
         };
     }
+}
+
+/// If the queued entries should wait, returns the number of waiters and the deadline that each start their round.
+fn round_start(commit_delay: &mut CommitDelay, pacer: &Pacer, queue: &Queue) -> Option<(u64, Instant)> {
+    let now = Instant::now();
+    if let Some(target) = commit_delay.wait_for(now, queue.waiters) {
+        return Some((target.waiters, target.deadline));
+    }
+    let deadline = pacer.wait_until(now, queue.waiters)?;
+    (queue.bytes <= DELAYED_BYTES_MAX).then_some((pacing::WAITERS_MAX, deadline))
 }
 
 /// Leaves the entries of one round in `pending`, and returns the rest.

@@ -5,6 +5,7 @@ pub(super) mod inline_commit;
 pub(super) mod layout;
 pub(super) mod linking;
 mod main_loop;
+pub(super) mod pacing;
 pub(super) mod retry;
 pub(super) mod round;
 pub(super) mod tail;

@@ -52,7 +52,7 @@ mod tests {
     async fn follows_a_deadline_that_moves_either_way() {
         let mut timer = Timer::default();
         for _ in 0..2 {
-            let brief = pin!(sleep(Duration::from_millis(5)));
+            let brief = pin!(tokio::task::yield_now());
             assert_eq!(timer.timeout(u64::MAX, brief).await, Some(()));
             let due_ns = clock::mono() + 5_000_000;
             assert_eq!(timer.timeout(due_ns, pin!(pending::<()>())).await, None);

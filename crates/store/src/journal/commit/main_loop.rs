@@ -241,7 +241,7 @@ impl Writer {
     }
 }
 
-/// If the queued entries should wait, returns the number of waiters and the deadline that each start their round.
+/// Returns `None` to commit now. Otherwise the commit waits for this many waiters, or until the deadline.
 fn round_start(commit_delay: &mut CommitDelay, pacer: &Pacer, queue: &Queue) -> Option<(u64, Instant)> {
     let now = Instant::now();
     if let Some(target) = commit_delay.wait_for(now, queue.waiters) {

@@ -60,7 +60,7 @@ enum State {
     Measuring(Totals),
     Pacing {
         totals: Totals,
-        /// Messages and commands a second below which pacing stops.
+        /// Pacing stops below this rate, in messages and commands per second.
         rate_min: f64,
         next_round: Instant,
     },

@@ -13,6 +13,7 @@ pub(crate) mod task;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use natterjack_broker::account::Watcher;
 use natterjack_broker::router::sub::Sub;
@@ -38,6 +39,8 @@ use task::ConsumerGroupInfo;
 
 /// Inbox size above which publishers are throttled.
 const INBOX_BYTES: usize = 4 * 1024 * 1024;
+/// Timeout for the task to publish its state. Monitoring must respond even if the task starts to wait for a stalled disk.
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the stream's subscriptions need to know about a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +84,7 @@ pub struct Stream {
     pub(crate) is_verified: AtomicBool,
     /// Whether this is the stream's only replica and may have lost an unknown number of messages.
     pub(crate) has_gap: AtomicBool,
-    /// Whether messages were acknowledged since `state` was published.
+    /// Whether entries were applied since `state` was published.
     pub(crate) is_state_stale: AtomicBool,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
@@ -163,10 +166,10 @@ impl Stream {
         Arc::clone(&self.config.read())
     }
 
-    /// Waits until `state` includes all acknowledged messages.
+    /// Waits until `state` includes all applied entries, for at most [`STATE_TIMEOUT`].
     pub(crate) async fn wait_for_state(&self) {
         if self.is_state_stale.load(Ordering::Acquire) {
-            self.ask(Query::PublishState).await;
+            let _timed_out = tokio::time::timeout(STATE_TIMEOUT, self.ask(Query::PublishState)).await;
         }
     }
 

@@ -94,7 +94,8 @@ impl StreamTask {
             payload,
             Some(Payload::Own(_, EntryBody::Command(_)) | Payload::Body(EntryBody::Command(_)))
         );
-        if is_own {
+        // Also on a follower, which is healthy as soon as it has applied the entry.
+        if payload.is_some() {
             self.cx.stream.is_state_stale.store(true, Ordering::Release);
         }
         let is_large = match payload {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use natterjack_store::{AppendError, Completion, EntryBody, Log, LogIndex};
 
 /// Why a proposal was rejected.
@@ -60,6 +61,23 @@ impl Solo {
         }
     }
 
+    /// Like [`Self::propose`], for a command that is rejected if an earlier one from this method was.
+    ///
+    /// # Errors
+    /// When the log rejects the append.
+    #[doc(hidden)]
+    pub fn propose_delta(
+        &self,
+        command: Bytes,
+        relaxed: bool,
+        done: Completion,
+    ) -> Result<LogIndex, ProposeError> {
+        match &self.log {
+            Some(log) => Ok(log.append_delta(command, relaxed, done)?),
+            None => self.propose(EntryBody::Command(command), relaxed, done),
+        }
+    }
+
     /// Accepts messages again after a rejection. Call it once nothing is in flight.
     pub fn resume(&self) {
         if let Some(log) = &self.log {
@@ -98,7 +116,6 @@ impl Solo {
 mod tests {
     use std::sync::{Arc, mpsc};
 
-    use bytes::Bytes;
     use natterjack_store::{GroupId, OsDisk, Store, StoreOptions};
 
     use super::*;

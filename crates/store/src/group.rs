@@ -85,7 +85,8 @@ pub struct Log {
     /// Number of entries after the checkpoint that are still to be replayed.
     unreplayed: Arc<AtomicUsize>,
     next_index: AtomicU64,
-    refused: Arc<AtomicBool>,
+    refused_messages: Arc<AtomicBool>,
+    refused_deltas: Arc<AtomicBool>,
 }
 
 impl Log {
@@ -111,7 +112,8 @@ impl Log {
             unreplayed: Arc::new(AtomicUsize::new(entries.len())),
             entries,
             next_index: AtomicU64::new(last.0 + 1),
-            refused: Arc::default(),
+            refused_messages: Arc::default(),
+            refused_deltas: Arc::default(),
         }
     }
 
@@ -157,6 +159,37 @@ impl Log {
     /// [`AppendError`] when the journal is closed or poisoned, or when [`Log::replay`] has entries left: a new entry
     /// would be mistaken for one of them, and lost. `done` is not called then.
     pub fn append(&self, body: EntryBody, relaxed: bool, done: Completion) -> Result<LogIndex, AppendError> {
+        let refused = matches!(body, EntryBody::Messages(_)).then_some(&self.refused_messages);
+        self.enqueue(body, relaxed, refused, done)
+    }
+
+    /// Appends a command that builds on the earlier ones from this method. Once one is refused, later ones are refused
+    /// too until [`Log::resume`].
+    ///
+    /// # Errors
+    /// As for [`Log::append`].
+    #[doc(hidden)]
+    pub fn append_delta(
+        &self,
+        command: Bytes,
+        relaxed: bool,
+        done: Completion,
+    ) -> Result<LogIndex, AppendError> {
+        self.enqueue(
+            EntryBody::Command(command),
+            relaxed,
+            Some(&self.refused_deltas),
+            done,
+        )
+    }
+
+    fn enqueue(
+        &self,
+        body: EntryBody,
+        relaxed: bool,
+        refused: Option<&Arc<AtomicBool>>,
+        done: Completion,
+    ) -> Result<LogIndex, AppendError> {
         let left = self.unreplayed.load(Ordering::Relaxed);
         if left > 0 {
             let text = format!(
@@ -170,7 +203,7 @@ impl Log {
             group: self.id,
             index,
             body,
-            refused: Arc::clone(&self.refused),
+            refused: refused.cloned(),
             relaxed,
             replica: None,
             done,
@@ -181,7 +214,8 @@ impl Log {
     /// Accepts messages again after a refusal. Call this once all completions have run; the next messages reuse the
     /// sequences of the refused ones.
     pub fn resume(&self) {
-        self.refused.store(false, Ordering::Release);
+        self.refused_messages.store(false, Ordering::Release);
+        self.refused_deltas.store(false, Ordering::Release);
     }
 
     /// Index of the last entry appended.

@@ -391,6 +391,9 @@ impl StreamGroup {
     pub(super) fn apply_reset(&mut self, id: u32, next: u64, now: Now) {
         let store = self.stream.store.as_mut();
         self.consumers.apply_reset(id, next, store, now);
+        if self.replica.is_none() {
+            self.retry_changes.retain(|(consumer, _)| *consumer != id);
+        }
         // As on nats-server, a reset releases the messages that only this consumer needed.
         self.release_all();
     }

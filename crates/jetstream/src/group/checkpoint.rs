@@ -118,6 +118,15 @@ impl StreamGroup {
         }
     }
 
+    /// Starts a checkpoint of a standalone stream. Nothing may be in flight.
+    #[doc(hidden)]
+    pub fn start_checkpoint(&mut self) {
+        // The checkpoint includes them, so a restart would apply them twice.
+        self.retry_changes.clear();
+        let state = self.checkpoint();
+        self.stream.store.checkpoint(self.applied, state.into());
+    }
+
     /// Encodes the state for a checkpoint. Unless this is a replica, nothing may be in flight.
     #[must_use]
     pub fn checkpoint(&self) -> Vec<u8> {

@@ -155,7 +155,7 @@ impl StreamGroup {
     }
 
     /// Whether confirmed acks may follow the changes in flight, so that they can share the same sync. Not in a
-    /// replicated stream, which must retry rejected changes in order, nor after a reset, which may discard them.
+    /// replicated stream, whose log may reject only the earlier ones, nor after a reset, which may discard them.
     fn may_pipeline_acks(&self) -> bool {
         self.replica.is_none()
             && !self.ack_replies.is_empty()
@@ -176,7 +176,8 @@ impl StreamGroup {
         // Removals are not delayed, since reads and limits depend on them. They need no sync: a power cut undoes them
         // together with the acks that caused them.
         if !needs_sync && self.remove.is_empty() {
-            let has_retries = self.replica.as_ref().is_some_and(|r| !r.retry_changes.is_empty());
+            // A standalone stream retries only with later changes, since its disk may stay full.
+            let has_retries = self.replica.is_some() && !self.retry_changes.is_empty();
             if !self.consumers.has_changes() && !has_retries {
                 self.changes_due = None;
                 return None;
@@ -196,9 +197,9 @@ impl StreamGroup {
         self.changes_due = None;
         let mut changes = self.consumers.take_changes();
         if let Some(replica) = &mut self.replica {
-            let retries = std::mem::take(&mut replica.retry_changes);
-            changes.splice(0..0, retries.into_iter().chain(replica.groups.take_records()));
+            changes.splice(0..0, replica.groups.take_records());
         }
+        changes.splice(0..0, std::mem::take(&mut self.retry_changes));
         let mut remove = std::mem::take(&mut self.remove);
         remove.append(&mut self.retry_removals);
         self.removal_retry_due = None;

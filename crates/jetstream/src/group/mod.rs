@@ -83,6 +83,15 @@ pub struct Proposal {
     waiters: Waiters,
 }
 
+impl Proposal {
+    /// Whether the entry has consumer changes, which build on those of earlier entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_consumer_changes(&self) -> bool {
+        self.waiters.has_consumer_changes
+    }
+}
+
 /// Clients that wait for an entry.
 #[derive(Debug, Default)]
 struct Waiters {
@@ -94,8 +103,7 @@ struct Waiters {
     ticket: Option<Ticket>,
     /// Outcomes of commands, reported once the messages that they release are removed.
     deferred: Vec<(Ticket, Outcome)>,
-    /// Whether the entry has consumer changes. Only one such entry is in flight at a time; later changes go into the
-    /// next.
+    /// Whether the entry has consumer changes. A replica has only one such entry in flight at a time.
     has_consumer_changes: bool,
     /// Whether the entry is a command that is known to scan no messages.
     is_quick: bool,
@@ -155,6 +163,8 @@ pub struct StreamGroup {
     deferred: Vec<(Ticket, Outcome)>,
     /// Outcomes ready for the caller.
     completed: Vec<(Ticket, Outcome)>,
+    /// Consumer changes that the log rejected, to be proposed again before later ones.
+    retry_changes: Vec<(u32, Vec<u8>)>,
     /// Removals that the log rejected, for example on a full disk. They are proposed again with the next entry or at
     /// `removal_retry_due`.
     retry_removals: Vec<(u64, u64)>,
@@ -216,6 +226,7 @@ impl StreamGroup {
             removes_copies: false,
             deferred: Vec::new(),
             completed: Vec::new(),
+            retry_changes: Vec::new(),
             retry_removals: Vec::new(),
             removal_retry_due: None,
             removals: 0,

@@ -32,8 +32,6 @@ pub(super) struct ReplicationState {
     pub(super) leads: bool,
     /// Committed state of the consumers.
     pub(super) consumers: AppliedConsumers,
-    /// Consumer changes that the log rejected, to be proposed again before later ones.
-    pub(super) retry_changes: Vec<(u32, Vec<u8>)>,
     /// Consumers that this server serves as a follower.
     pub(super) served: FollowerConsumers,
     /// The consumers' own raft groups.
@@ -139,7 +137,7 @@ impl StreamGroup {
         };
         replica.leads = false;
         replica.groups.drop_plans();
-        replica.retry_changes.clear();
+        self.retry_changes.clear();
         self.consumers.end_requests(LEADERSHIP_CHANGE, fx);
         self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
         let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];

@@ -12,6 +12,10 @@ use crate::command::Command;
 use crate::effect::Effects;
 use crate::stream::header;
 
+/// Maximum memory of a standalone stream's rejected consumer changes, bytes. Its consumers keep delivering on a full
+/// disk; beyond this, their changes become durable only with the next checkpoint.
+const RETRY_BYTES_MAX: usize = 1024 * 1024;
+
 impl StreamGroup {
     /// Handles a proposal that the log rejected, and answers its waiting clients.
     pub fn refused(
@@ -30,11 +34,9 @@ impl StreamGroup {
     pub fn failed(&mut self, index: LogIndex, why: &str, fx: &mut dyn Effects) -> Option<(Ticket, Outcome)> {
         let at = self.in_flight.iter().position(|(i, ..)| *i == index)?;
         let (_, body, waiters) = self.in_flight.remove(at)?;
-        if waiters.has_consumer_changes {
-            // A later entry may confirm a repeat of the lost acks. Its clients time out and try again.
-            for (.., later) in self.in_flight.range_mut(at..) {
-                later.ack_replies.clear();
-            }
+        if waiters.has_consumer_changes && self.replica.is_none() && !self.in_flight.is_empty() {
+            // The log rejects later changes until it is resumed.
+            self.refusal.get_or_insert_with(|| why.to_owned());
         }
         let outcome = self.fail(&body, waiters, why, fx);
         self.roll_back(fx);
@@ -79,8 +81,8 @@ impl StreamGroup {
                 // Clients do not repeat these acks, so retry the removals.
                 Some(Command::Consumers { changes, remove }) => {
                     self.retry_removals.extend(remove);
-                    if let Some(replica) = self.replica.as_mut().filter(|_| waiters.reset.is_none()) {
-                        replica.retry_changes.extend(changes);
+                    if waiters.reset.is_none() {
+                        self.keep_for_retry(changes);
                     }
                 }
                 _ => {}
@@ -93,6 +95,17 @@ impl StreamGroup {
             start = ack.reply_end;
         }
         waiters.ticket.map(|t| (t, Outcome::Failed(why.to_owned())))
+    }
+
+    fn keep_for_retry(&mut self, changes: Vec<(u32, Vec<u8>)>) {
+        self.retry_changes.extend(changes);
+        let sizes = self
+            .retry_changes
+            .iter()
+            .map(|item| size_of_val(item) + item.1.len());
+        if self.replica.is_none() && sizes.sum::<usize>() > RETRY_BYTES_MAX {
+            self.retry_changes.clear();
+        }
     }
 
     /// Once nothing is in flight, rejects the messages accepted after a rejected one and restores the applied state.

@@ -94,8 +94,8 @@ pub(crate) struct Pending {
     pub(crate) group: GroupId,
     pub(crate) index: LogIndex,
     pub(crate) body: EntryBody,
-    /// The group's flag that messages were refused. Later messages are refused too, until the owner resumes.
-    pub(crate) refused: Arc<AtomicBool>,
+    /// Shared by entries that depend on each other. Once one is refused, so are the rest, until the owner resumes.
+    pub(crate) refused: Option<Arc<AtomicBool>>,
     pub(crate) relaxed: bool,
     /// Extra fields if the entry belongs to a replica's log.
     pub(crate) replica: Option<Arc<replica::ReplicaFields>>,

@@ -613,7 +613,7 @@ mod tests {
                 group: GroupId(1),
                 index: LogIndex(n),
                 body: EntryBody::Messages(batch),
-                refused: Arc::default(),
+                refused: None,
                 relaxed: false,
                 replica: None,
                 done: Box::new(move |result| sender.send(result).unwrap()),

@@ -174,7 +174,7 @@ impl Log {
             group: self.id,
             index: at.index,
             body,
-            refused: Arc::default(),
+            refused: None,
             relaxed: false,
             replica: Some(Arc::new(ReplicaFields {
                 term: at.term,

@@ -8,7 +8,7 @@ use natterjack_jetstream::{Command, Now, Outcome, Proposal, Ticket};
 use natterjack_net::clock;
 use natterjack_net::spawn::run_blocking;
 use natterjack_raft::ProposeError;
-use natterjack_store::{AppendError, LogIndex};
+use natterjack_store::{AppendError, EntryBody, LogIndex};
 
 use super::StreamTask;
 use super::batch_delay::BatchDelay;
@@ -93,7 +93,13 @@ impl Proposals {
                     .inbox
                     .push(0, |inbox| inbox.items.push(Item::Committed(result)));
             });
-            match log.propose(proposal.body.clone(), proposal.relaxed, done) {
+            let proposed = match proposal.body.clone() {
+                EntryBody::Command(command) if proposal.has_consumer_changes() => {
+                    log.propose_delta(command, proposal.relaxed, done)
+                }
+                body => log.propose(body, proposal.relaxed, done),
+            };
+            match proposed {
                 Ok(index) => {
                     self.in_flight.push_back(index);
                     cx.group.proposed(index, proposal);

@@ -186,8 +186,7 @@ impl StreamTask {
             }
         }
         self.cx.outbox.dispatcher.flush();
-        let (state, applied) = (self.cx.group.checkpoint(), self.cx.group.applied());
-        self.cx.group.store().checkpoint(applied, state.into());
+        self.cx.group.start_checkpoint();
     }
 
     /// Stops serving before a shutdown. Starts a final checkpoint for a replica, or if that speeds up the next start.
@@ -210,8 +209,7 @@ impl StreamTask {
             return;
         }
         if self.cx.group.is_settled() && is_far_ahead {
-            let state = self.cx.group.checkpoint();
-            self.cx.group.store().checkpoint(applied, state.into());
+            self.cx.group.start_checkpoint();
         }
         self.cx.outbox.dispatcher.flush();
     }

@@ -43,16 +43,20 @@ impl Size {
 
 pub(crate) struct Waiter {
     done: Completion,
-    /// The group's flag to set when its messages are refused.
+    /// The flag to set when the entry is refused.
     refused: Option<Arc<AtomicBool>>,
+    is_messages: bool,
     is_written: bool,
 }
 
 impl Round {
-    /// Adds an entry. Messages after refused ones are refused too, since their sequences depend on them.
+    /// Adds an entry, which is refused if it depends on a refused one.
     pub(crate) fn push(&mut self, item: Pending) {
         let is_messages = !is_command(&item.body) && item.replica.is_none();
-        let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
+        let is_written = item
+            .refused
+            .as_ref()
+            .is_none_or(|refused| !refused.load(Ordering::Acquire));
         if is_written {
             self.sync_waiters += item.waiters();
             self.bytes += body_bytes(&item.body).len();
@@ -69,7 +73,8 @@ impl Round {
         }
         self.waiters.push(Waiter {
             done: item.done,
-            refused: is_messages.then_some(item.refused),
+            refused: item.refused,
+            is_messages,
             is_written,
         });
     }
@@ -85,7 +90,7 @@ impl Round {
     /// since a raft log cannot have gaps.
     pub(crate) fn refuse_messages(&mut self) {
         self.frames.retain(Entry::survives_full_disk);
-        for waiter in self.waiters.iter_mut().filter(|w| w.refused.is_some()) {
+        for waiter in self.waiters.iter_mut().filter(|w| w.is_messages) {
             waiter.is_written = false;
         }
     }
@@ -105,7 +110,7 @@ impl Round {
                     index: frame.index,
                     body: frame.body,
                     replica: frame.replica,
-                    refused: Arc::default(),
+                    refused: None,
                     relaxed: false,
                     done: waiter.done,
                 }),
@@ -120,6 +125,7 @@ impl Round {
             done,
             refused,
             is_written,
+            ..
         } in self.waiters
         {
             let outcome = if is_written {

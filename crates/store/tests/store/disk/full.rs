@@ -155,6 +155,29 @@ fn a_purge_on_a_full_disk_makes_room() {
 }
 
 #[test]
+fn a_refused_delta_blocks_only_later_deltas() {
+    let mut stream = Stream::new();
+    stream.fill();
+    let append_delta = |bytes: usize| {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let done = Box::new(move |result| sender.send(result).unwrap());
+        stream
+            .group
+            .append_delta(vec![1; bytes].into(), false, done)
+            .unwrap();
+        receiver.recv().unwrap()
+    };
+    assert_eq!(append_delta(10), Ok(()), "after refused messages");
+    assert_eq!(append_delta(500_000), Err(AppendError::Full));
+    stream.disk.set_faults(Faults::default());
+    assert_eq!(append_delta(10), Err(AppendError::Full));
+    assert!(commit(&stream.group, EntryBody::Command(b"purge".as_slice().into())).is_ok());
+    stream.group.resume();
+    assert_eq!(append_delta(10), Ok(()));
+    stream.store.shutdown();
+}
+
+#[test]
 fn the_journal_itself_gives_way_on_a_small_disk() {
     let mut stream = Stream::open(
         24 * MIB,

@@ -101,17 +101,68 @@ fn confirmed_acks_follow_those_in_flight_and_wait_for_their_own_commit() {
     assert_eq!((info.ack_floor.stream_seq, world.group.state().messages), (3, 0));
 }
 
+/// A stream of three messages. The log has rejected the delivery of the first two, and the ack of the second. Returns
+/// the consumer and the reply subject of that ack.
+fn after_rejected_changes() -> (World, u32, String) {
+    let mut world = World::new(|_| {});
+    let id = world.consumer("c", |_| {});
+    for _ in 0..3 {
+        world.publish("s.a", "x");
+    }
+    world.group.on_pull(id, world.now, b"in", b"2", &mut world.fx);
+    world.group.run(world.now, &mut world.fx, 10);
+    let reply = world.fx.deliveries.pop().unwrap().2;
+    let ack = AckSubject::parse(reply.as_bytes()).unwrap();
+    let indexes = [LogIndex(100), LogIndex(101)];
+    for index in indexes {
+        world
+            .group
+            .on_ack(id, world.now, &ack, (b"+ACK", Some(b"acked")), &mut world.fx);
+        let proposal = world.group.take_proposal(world.now).unwrap();
+        world.group.proposed(index, proposal);
+    }
+    for index in indexes {
+        world.group.failed(index, "no space", &mut world.fx);
+    }
+    assert_eq!(world.status("acked"), None);
+    (world, id, reply)
+}
+
+/// The last delivered sequence and the number of pending acks after a crash.
+fn recovered_progress(world: World, id: u32) -> (u64, u64) {
+    let world = world.crash(|_| {});
+    let info = world.group.consumer_info(id, world.now).unwrap();
+    (
+        info.delivered.stream_seq,
+        u64::try_from(info.num_ack_pending).unwrap(),
+    )
+}
+
 #[test]
-fn a_repeated_ack_is_not_confirmed_if_the_entry_before_it_fails() {
-    let (mut world, id, replies) = delivered_jobs(1);
-    let [first, repeat] =
-        [(); 2].map(|()| propose_ack(&mut world, id, &replies[0], Some("confirm")).unwrap());
-    world.group.failed(first, "no space", &mut world.fx);
-    world.group.committed(repeat, world.now, &mut world.fx);
-    assert_eq!(world.status("confirm"), None);
-    world.ack(id, &replies[0], "+ACK");
+fn a_repeat_of_a_rejected_ack_is_durable_when_confirmed() {
+    let (mut world, id, reply) = after_rejected_changes();
+    world.ack(id, &reply, "+ACK");
     assert_eq!(world.status("acked"), Some(String::new()));
-    assert_eq!(world.group.state().messages, 0);
+    assert_eq!(recovered_progress(world, id), (2, 1));
+}
+
+#[test]
+fn a_later_ack_does_not_skip_a_message_whose_delivery_was_rejected() {
+    let (mut world, id, _) = after_rejected_changes();
+    world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
+    world.settle();
+    let reply = world.fx.deliveries.pop().unwrap().2;
+    world.ack(id, &reply, "+ACK");
+    assert_eq!(recovered_progress(world, id), (3, 1));
+}
+
+#[test]
+fn a_reset_discards_rejected_changes() {
+    let (mut world, id, reply) = after_rejected_changes();
+    world.group.propose_reset(id, 1, None);
+    world.settle();
+    world.ack(id, &reply, "+ACK");
+    assert_eq!(recovered_progress(world, id), (0, 0));
 }
 
 #[test]

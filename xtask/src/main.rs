@@ -13,6 +13,7 @@ mod deny;
 mod dist;
 mod examples;
 mod failures;
+mod link_order;
 mod outcome;
 mod report;
 mod sim;
@@ -60,6 +61,8 @@ enum Task {
     Conformance(conformance::Arguments),
     /// Speed of our server beside nats-server
     Bench(bench::Arguments),
+    /// Record the functions that an idle server runs, for the linker
+    LinkOrder(link_order::Arguments),
     /// Write the generated sources again
     Codegen {
         /// Only say whether they are up to date
@@ -104,6 +107,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,
         Task::Conformance(arguments) => conformance::run(&workspace, arguments)?,
         Task::Bench(arguments) => bench::bench(&workspace, arguments)?,
+        Task::LinkOrder(arguments) => link_order::run(&workspace, arguments)?,
         Task::Codegen { check } => codegen::run(&workspace, *check)?,
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,

@@ -111,7 +111,8 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
         );
     }
     // A build script talks to cargo through its standard output.
-    if let Some(word) = found(PRINTS).filter(|_| !at.is_test && !path.ends_with("/build.rs")) {
+    let is_build_script = path.ends_with("/build.rs") || path.contains("/build/");
+    if let Some(word) = found(PRINTS).filter(|_| !at.is_test && !is_build_script) {
         add("print", format!("`{word}`: write to a stream one was given"));
     }
     let has_reason = at.before.starts_with("//") || at.line.contains("// ");

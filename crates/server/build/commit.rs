@@ -6,8 +6,7 @@ use std::process::Command;
 /// Length of the abbreviated commit, as in nats-server's log.
 const DIGITS: usize = 7;
 
-fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
+pub(crate) fn export() {
     let commit = packaged().or_else(checked_out);
     let commit = commit.as_deref().and_then(|commit| commit.get(..DIGITS));
     println!(

@@ -111,7 +111,7 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
         );
     }
     // A build script talks to cargo through its standard output.
-    let is_build_script = path.ends_with("/build.rs") || path.contains("/build/");
+    let is_build_script = path.ends_with("/build.rs") || path.starts_with("crates/server/build/");
     if let Some(word) = found(PRINTS).filter(|_| !at.is_test && !is_build_script) {
         add("print", format!("`{word}`: write to a stream one was given"));
     }

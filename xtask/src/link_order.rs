@@ -100,7 +100,8 @@ fn functions<'a>(symbols: &'a str, used: &HashSet<String>) -> Vec<Function<'a>> 
     by_name.into_values().collect()
 }
 
-/// Returns the cheapest prefixes that match all used `functions`, after their cost. The names share `depth` bytes.
+/// Finds the cheapest prefixes that match all used `functions`, whose names share their first `depth` bytes. Returns
+/// the cost and the prefixes.
 fn cover<'a>(functions: &[Function<'a>], depth: usize) -> (u64, Vec<&'a str>) {
     if !functions.iter().any(|function| function.is_used) {
         return (0, Vec::new());

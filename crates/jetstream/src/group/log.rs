@@ -155,7 +155,8 @@ impl StreamGroup {
     }
 
     /// Whether confirmed acks may follow the changes in flight, so that they can share the same sync. Not in a
-    /// replicated stream, whose log may reject only the earlier ones, nor after a reset, which may discard them.
+    /// replicated stream, where they could commit after an earlier entry was rejected, nor after a consumer reset,
+    /// which may discard them.
     fn may_pipeline_acks(&self) -> bool {
         self.replica.is_none()
             && !self.ack_replies.is_empty()

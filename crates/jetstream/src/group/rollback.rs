@@ -35,7 +35,7 @@ impl StreamGroup {
         let at = self.in_flight.iter().position(|(i, ..)| *i == index)?;
         let (_, body, waiters) = self.in_flight.remove(at)?;
         if waiters.has_consumer_changes && self.replica.is_none() && !self.in_flight.is_empty() {
-            // The log rejects later changes until it is resumed.
+            // Stop proposing: the log accepts consumer changes again only once nothing is in flight.
             self.refusal.get_or_insert_with(|| why.to_owned());
         }
         let outcome = self.fail(&body, waiters, why, fx);

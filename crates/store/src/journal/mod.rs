@@ -94,7 +94,7 @@ pub(crate) struct Pending {
     pub(crate) group: GroupId,
     pub(crate) index: LogIndex,
     pub(crate) body: EntryBody,
-    /// Shared by entries that depend on each other. Once one is refused, so are the rest, until the owner resumes.
+    /// Set when this entry is refused. Later entries with the same flag are refused too, until `Log::resume`.
     pub(crate) refused: Option<Arc<AtomicBool>>,
     pub(crate) relaxed: bool,
     /// Extra fields if the entry belongs to a replica's log.

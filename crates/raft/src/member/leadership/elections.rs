@@ -9,9 +9,10 @@
 //! - **Candidates** start one after another, in an order that depends on the group, which avoids split votes and
 //!   spreads leaders over the servers. They run a pre-vote first, and retry with exponential backoff. A server limits
 //!   how many first attempts it runs at once.
-//! - A **leader** sends heartbeats until its group is idle and fully replicated. Its driver steps down when no quorum
-//!   is reachable, or when the process was paused for so long that it may have been replaced. If the member is still
-//!   the leader afterwards, the driver resumes once a new blank entry is committed.
+//! - A **leader** sends heartbeats until its group is idle and fully replicated, unless its entries reach all members
+//!   as often. Its driver steps down when no quorum is reachable, or when the process was paused for so long that it
+//!   may have been replaced. If the member is still the leader afterwards, the driver resumes once a new blank entry
+//!   is committed.
 //!
 //! This state is volatile and only determines timing. The voting rules that safety depends on are in openraft, `voting`
 //! and `recovery`.
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use natterjack_store::LogIndex;
 
+use super::contact::Contact;
 use crate::member::Status;
 use crate::member::log::body::ServerId;
 use crate::member::settings::LEASE;
@@ -102,6 +104,7 @@ pub struct Elections {
     group: u64,
     followed: Option<FollowedLeader>,
     last_heartbeat: Option<Duration>,
+    contact: Contact,
     election_due: Option<Duration>,
     /// When this member was last polled.
     last_poll: Option<Duration>,
@@ -139,6 +142,7 @@ impl Elections {
             group,
             followed: None,
             last_heartbeat: None,
+            contact: Contact::new(),
             election_due: None,
             last_poll: None,
             progress: GroupProgress {
@@ -314,6 +318,9 @@ impl Elections {
         if status.serves && is_isolated {
             (self.stepped_down_term, self.has_proposed_blank) = (Some(status.term), false);
             return Some(ElectionAction::StepDown);
+        }
+        if status.serves {
+            self.last_heartbeat = self.last_heartbeat.max(self.contact.poll(now, status));
         }
         let since_heartbeat = self
             .last_heartbeat
@@ -526,6 +533,32 @@ mod tests {
         };
         status.last = Some(LogIndex(6));
         assert!(heartbeats(&status, 15_000) > 4);
+    }
+
+    /// Counts the heartbeats in five seconds with an entry per poll, which server 3 acknowledges `lag` polls later.
+    fn heartbeats_under_load(lag: u64) -> usize {
+        let mut elections = Elections::new(1, 0);
+        let actions = (0..100).filter_map(|n: u64| {
+            let (now, last) = (ms(n * 50), Some(LogIndex(n + 1)));
+            let status = Status {
+                leads: true,
+                serves: true,
+                last,
+                committed: last,
+                matched: BTreeMap::from([(2, last), (3, (n + 1).checked_sub(lag).map(LogIndex))]),
+                ..following(1)
+            };
+            elections.decide(now, &status, &all_alive(now), 0)
+        });
+        actions.count()
+    }
+
+    #[test]
+    fn entries_replace_heartbeats_only_while_they_reach_all_members_in_time() {
+        assert_eq!(heartbeats_under_load(0), 1);
+        assert_eq!(heartbeats_under_load(3), 1);
+        assert_eq!(heartbeats_under_load(4), 20, "a slow follower");
+        assert_eq!(heartbeats_under_load(1000), 20, "a lost follower");
     }
 
     #[test]

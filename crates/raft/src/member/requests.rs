@@ -38,6 +38,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.check_epoch(&call)?;
         let sender = call.sender().map(|(server, _)| server);
         let has_waiting_reads = self.take_waiting_reads(&call);
+        // Rare calls are boxed, so that the future of an append stays small.
         let reply = match call {
             Call::Append(append) => self.on_append(append, has_waiting_reads).await?,
             Call::RequestVote(vote_request) if !self.recovery.may_vote_for(vote_request.last()) => {
@@ -57,7 +58,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             Call::RequestVote(vote_request) if vote_request.pre => {
                 self.voter.pre_vote(&vote_request.into_raft()?)
             }
-            Call::RequestVote(vote_request) => self.voter.vote(vote_request.into_raft()?).await?,
+            Call::RequestVote(vote_request) => Box::pin(self.voter.vote(vote_request.into_raft()?)).await?,
             Call::TransferLeader(transfer) => {
                 let request = transfer.into_raft::<Rt>()?;
                 self.voter.close_tail();
@@ -71,9 +72,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 }
                 Reply::TransferAccepted(
                     !self.is_recovering()
-                        && self
-                            .raft
-                            .handle_transfer_leader(request)
+                        && Box::pin(self.raft.handle_transfer_leader(request))
                             .await
                             .map_err(|e| to_io_error(&e))?
                             .is_ok(),

@@ -23,7 +23,7 @@ use super::storage::{Done, LogStorage, Record};
 use crate::member::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
 
 /// Age of a batch from which the next append passes it on.
-const BATCH_AGE_MAX: Duration = Duration::from_millis(50);
+const BATCH_AGE_MAX: Duration = Duration::from_millis(200);
 /// Number of entries from which a batch is passed on. Applying more at once would delay the server's other work.
 const BATCH_ENTRIES_MAX: usize = 32;
 /// Size from which a batch is passed on, and the largest request that is stored directly, in bytes.

@@ -1,5 +1,6 @@
 //! Runs a group of tasks inside one tokio task. When they wake each other, tokio's scheduler is not involved.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -7,14 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// Maximum iterations of the poll loop before a group yields to other tokio tasks.
-const PASSES_MAX: usize = 16;
+/// Maximum number of tasks that a group polls before it yields to other tokio tasks.
+const POLLS_MAX: usize = 256;
+/// The slot number of the future that was passed to [`colocate`], which is not among the group's slots.
+const MAIN: usize = usize::MAX;
 
 type Task = BoxFuture<'static, ()>;
 
@@ -26,14 +28,13 @@ tokio::task_local! {
 /// Runs `main`, and all tasks that it or they [`spawn`], in the calling task. Tasks that outlive `main` move to a new
 /// tokio task together. A task that blocks delays the whole group.
 pub async fn colocate<F: Future>(main: F) -> F::Output {
-    let mut group = DetachOnDrop(Group::new());
-    let main_waker = Arc::new(MainWaker {
-        is_woken: AtomicBool::new(true),
-        scheduler: Arc::clone(&group.0.scheduler),
-    });
+    let mut group = DetachOnDrop(Group::default());
+    let main_waker = TaskWaker::new(MAIN, &group.0.scheduler);
     let (waker, mut main) = (Waker::from(Arc::clone(&main_waker)), pin!(main));
-    let mut poll_main = |_: &Group| {
-        if main_waker.is_woken.swap(false, Ordering::AcqRel) {
+    waker.wake_by_ref();
+    let mut poll_main = |_: &Group, slot| {
+        if slot == MAIN {
+            main_waker.dequeue();
             main.as_mut().poll(&mut Context::from_waker(&waker))
         } else {
             Poll::Pending
@@ -51,7 +52,7 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
-/// The waker of a group.
+/// The run queue of a group.
 #[derive(Default)]
 struct Scheduler {
     state: Mutex<State>,
@@ -59,23 +60,53 @@ struct Scheduler {
 
 #[derive(Default)]
 struct State {
-    /// Tasks that were spawned during this iteration of the poll loop.
+    /// Tasks that have no slot yet.
     spawned: Vec<Task>,
-    /// Whether a task was woken during this iteration of the poll loop, so that another is needed.
-    is_woken: bool,
+    /// The slots of the woken tasks.
+    ready: VecDeque<usize>,
     /// The waker of the tokio task. `None` while that runs or is scheduled.
     waker: Option<Waker>,
 }
 
-impl Wake for Scheduler {
+/// Wakes whichever task is in a slot. A waker that outlives its task causes a spurious poll at worst.
+struct TaskWaker {
+    slot: usize,
+    is_queued: AtomicBool,
+    scheduler: Arc<Scheduler>,
+}
+
+impl TaskWaker {
+    fn new(slot: usize, scheduler: &Arc<Scheduler>) -> Arc<Self> {
+        Arc::new(Self {
+            slot,
+            is_queued: AtomicBool::new(false),
+            scheduler: Arc::clone(scheduler),
+        })
+    }
+
+    /// Returns whether the caller must add the slot to the run queue.
+    fn enqueue(&self) -> bool {
+        !self.is_queued.swap(true, Ordering::AcqRel)
+    }
+
+    /// Must precede each poll. The swap makes the writes of those wakers visible that found the slot queued.
+    fn dequeue(&self) {
+        self.is_queued.swap(false, Ordering::AcqRel);
+    }
+}
+
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        if !self.enqueue() {
+            return;
+        }
         let waker = {
-            let mut state = self.state.lock();
-            state.is_woken = true;
+            let mut state = self.scheduler.state.lock();
+            state.ready.push_back(self.slot);
             state.waker.take()
         };
         if let Some(waker) = waker {
@@ -84,58 +115,82 @@ impl Wake for Scheduler {
     }
 }
 
-/// The waker of the future that was passed to [`colocate`].
-struct MainWaker {
-    is_woken: AtomicBool,
-    scheduler: Arc<Scheduler>,
+/// Holds one task after another, so that a short task needs no waker of its own.
+struct Slot {
+    task: Option<Task>,
+    shared: Arc<TaskWaker>,
+    waker: Waker,
 }
 
-impl Wake for MainWaker {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.is_woken.store(true, Ordering::Release);
-        self.scheduler.wake_by_ref();
-    }
-}
-
+#[derive(Default)]
 struct Group {
-    tasks: FuturesUnordered<Task>,
+    slots: Vec<Slot>,
+    free: Vec<usize>,
     scheduler: Arc<Scheduler>,
 }
 
 impl Group {
-    fn new() -> Self {
-        Self {
-            tasks: FuturesUnordered::new(),
-            scheduler: Arc::default(),
+    fn is_empty(&self) -> bool {
+        self.free.len() == self.slots.len() && self.scheduler.state.lock().spawned.is_empty()
+    }
+
+    /// Puts `task` into a slot, and returns that unless it is queued already.
+    fn insert(&mut self, task: Task) -> Option<usize> {
+        let number = self.free.pop().unwrap_or_else(|| {
+            let shared = TaskWaker::new(self.slots.len(), &self.scheduler);
+            let waker = Waker::from(Arc::clone(&shared));
+            self.slots.push(Slot {
+                task: None,
+                shared,
+                waker,
+            });
+            self.slots.len() - 1
+        });
+        let slot = &mut self.slots[number];
+        slot.task = Some(task);
+        slot.shared.enqueue().then_some(number)
+    }
+
+    fn poll_slot(&mut self, number: usize) {
+        let Some(slot) = self.slots.get_mut(number) else {
+            return;
+        };
+        slot.shared.dequeue();
+        let context = &mut Context::from_waker(&slot.waker);
+        if slot
+            .task
+            .take_if(|task| task.poll_unpin(context).is_ready())
+            .is_some()
+        {
+            self.free.push(number);
         }
     }
 
-    fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.scheduler.state.lock().spawned.is_empty()
-    }
-
-    /// The poll loop: polls the woken tasks and then `finish`, until `finish` is ready or no task is woken.
-    fn poll_until<T>(&mut self, context: &Context<'_>, mut finish: impl FnMut(&Self) -> Poll<T>) -> Poll<T> {
-        let waker = Waker::from(Arc::clone(&self.scheduler));
-        CURRENT.sync_scope(Arc::clone(&self.scheduler), || {
-            let mut state = self.scheduler.state.lock();
-            state.waker = None;
-            for _ in 0..PASSES_MAX {
-                state.is_woken = false;
-                self.tasks.extend(state.spawned.drain(..));
-                drop(state);
-                while self.tasks.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(())) {}
-                if let Poll::Ready(output) = finish(self) {
-                    return Poll::Ready(output);
-                }
-                state = self.scheduler.state.lock();
-                if !state.is_woken && state.spawned.is_empty() {
-                    state.waker = Some(context.waker().clone());
+    /// Polls the woken tasks in order, and calls `finish` with the slot of each, until that is ready or no task is woken.
+    fn poll_until<T>(
+        &mut self,
+        context: &Context<'_>,
+        mut finish: impl FnMut(&Self, usize) -> Poll<T>,
+    ) -> Poll<T> {
+        let scheduler = Arc::clone(&self.scheduler);
+        CURRENT.sync_scope(Arc::clone(&scheduler), || {
+            for _ in 0..POLLS_MAX {
+                let mut state = scheduler.state.lock();
+                let State {
+                    spawned,
+                    ready,
+                    waker,
+                } = &mut *state;
+                ready.extend(spawned.drain(..).filter_map(|task| self.insert(task)));
+                let Some(slot) = ready.pop_front() else {
+                    *waker = Some(context.waker().clone());
                     return Poll::Pending;
+                };
+                *waker = None;
+                drop(state);
+                self.poll_slot(slot);
+                if let Poll::Ready(output) = finish(self, slot) {
+                    return Poll::Ready(output);
                 }
             }
             context.waker().wake_by_ref();
@@ -160,8 +215,8 @@ impl Drop for DetachOnDrop {
         if !self.0.is_empty()
             && let Ok(runtime) = Handle::try_current()
         {
-            let mut group = std::mem::replace(&mut self.0, Group::new());
-            let finish = |group: &Group| {
+            let mut group = std::mem::take(&mut self.0);
+            let finish = |group: &Group, _| {
                 if group.is_empty() {
                     Poll::Ready(())
                 } else {

@@ -1,12 +1,13 @@
 //! A watch channel for openraft, which updates about ten of them for each entry. tokio's is built for many receivers,
 //! and locks eight lists of waiters on every send.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Poll, Waker};
 
 use openraft_rt::watch::{self, RecvError, SendError};
-use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::Notify;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 #[derive(Debug)]
 pub struct Watch;
@@ -18,8 +19,23 @@ struct Shared<T> {
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    /// Notified after a change, and when the last sender is dropped.
-    changed: Notify,
+    /// Woken after a change, and when the last sender is dropped. Each receiver has at most one entry, which outlives a
+    /// cancelled wait: openraft selects over the same channels again and again.
+    waiters: Mutex<Waiters>,
+}
+
+#[derive(Debug, Default)]
+struct Waiters {
+    last_id: u64,
+    wakers: Vec<(u64, Waker)>,
+}
+
+impl<T> Shared<T> {
+    fn wake_all(&self) {
+        for (_, waker) in self.waiters.lock().wakers.drain(..) {
+            waker.wake();
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -29,6 +45,8 @@ pub struct Sender<T>(Arc<Shared<T>>);
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
+    /// Its key among the waiters, once it has waited.
+    id: Option<u64>,
 }
 
 impl watch::Watch for Watch {
@@ -42,7 +60,7 @@ impl watch::Watch for Watch {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            changed: Notify::new(),
+            waiters: Mutex::default(),
         });
         let receiver = Receiver::new(&shared, 0);
         (Sender(shared), receiver)
@@ -69,7 +87,7 @@ impl<T: Send + Sync> watch::WatchSender<Watch, T> for Sender<T> {
         }
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
-        self.0.changed.notify_waiters();
+        self.0.wake_all();
         true
     }
 
@@ -92,7 +110,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.changed.notify_waiters();
+            self.0.wake_all();
         }
     }
 }
@@ -101,25 +119,39 @@ impl<T> Receiver<T> {
     fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, Ordering::AcqRel);
         let shared = Arc::clone(shared);
-        Self { shared, seen }
+        Self {
+            shared,
+            seen,
+            id: None,
+        }
+    }
+
+    fn poll_changed(&mut self, waker: &Waker) -> Poll<Result<(), RecvError>> {
+        // In this order, neither a wake-up nor the last change before the close is missed.
+        let mut waiters = self.shared.waiters.lock();
+        let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
+        let version = self.shared.version.load(Ordering::SeqCst);
+        if std::mem::replace(&mut self.seen, version) != version {
+            return Poll::Ready(Ok(()));
+        }
+        if is_closed {
+            return Poll::Ready(Err(RecvError(())));
+        }
+        let id = *self.id.get_or_insert_with(|| {
+            waiters.last_id += 1;
+            waiters.last_id
+        });
+        match waiters.wakers.iter_mut().find(|(other, _)| *other == id) {
+            Some((_, registered)) => registered.clone_from(waker),
+            None => waiters.wakers.push((id, waker.clone())),
+        }
+        Poll::Pending
     }
 }
 
 impl<T: Send + Sync> watch::WatchReceiver<Watch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        loop {
-            // In this order, neither a notification nor the last change before the close is missed.
-            let notified = self.shared.changed.notified();
-            let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
-            let version = self.shared.version.load(Ordering::SeqCst);
-            if std::mem::replace(&mut self.seen, version) != version {
-                return Ok(());
-            }
-            if is_closed {
-                return Err(RecvError(()));
-            }
-            notified.await;
-        }
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        poll_fn(|context| self.poll_changed(context.waker()))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -142,5 +174,12 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, Ordering::AcqRel);
+        if let Some(id) = self.id {
+            self.shared
+                .waiters
+                .lock()
+                .wakers
+                .retain(|(other, _)| *other != id);
+        }
     }
 }

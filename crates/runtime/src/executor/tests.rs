@@ -114,3 +114,33 @@ async fn no_wake_up_from_another_thread_is_lost() {
     }
     assert_eq!(*answered.borrow_watched(), [ROUNDS; 3]);
 }
+
+#[tokio::test]
+async fn a_task_starts_in_a_slot_that_was_woken_after_its_predecessor_ended() {
+    let main = async {
+        let stale = join::spawn(poll_fn(|context| Poll::Ready(context.waker().clone())));
+        let stale = stale.await.unwrap();
+        stale.wake_by_ref();
+        assert_eq!(join::spawn(async { 1 }).await, Ok(1));
+        // This time the slot is polled while it is empty.
+        stale.wake();
+        yield_now().await;
+        assert_eq!(join::spawn(async { 2 }).await, Ok(2));
+    };
+    timeout(DEADLINE, colocate(main)).await.unwrap();
+}
+
+#[test]
+fn a_watch_keeps_only_the_latest_waker_of_each_live_receiver() {
+    let scheduler = Arc::default();
+    let (sender, first) = crate::watch::Watch::channel(0);
+    let mut receivers = vec![first.clone(), first.clone(), first];
+    for (slot, receiver) in [0, 0, 1, 2].into_iter().enumerate() {
+        let waker = Waker::from(TaskWaker::new(slot, &scheduler));
+        let changed = pin!(receivers[receiver].changed());
+        assert!(changed.poll(&mut Context::from_waker(&waker)).is_pending());
+    }
+    receivers.pop();
+    sender.send(1).unwrap();
+    assert_eq!(scheduler.state.lock().ready, [1, 2]);
+}

@@ -6,7 +6,7 @@ use natterjack_store::{Seq, accounted, flags, seeded};
 use natterjack_subject::{Filter, FilterSet, is_valid_literal};
 
 use super::counter;
-use super::header_block::{number, parse_ttl, value};
+use super::header_block::{has_directives, number, parse_ttl, value};
 use super::publish::{Incoming, ParsedHeaders, Verdict};
 use super::{Overlay, Stream, fast};
 use crate::clock::Now;
@@ -32,6 +32,10 @@ impl Stream {
         let block = message.headers;
         let refuse = |error: ApiError| Err(Verdict::Refused(error));
         let mut parsed = ParsedHeaders::default();
+        // Most messages have only an id or the application's fields, and need none of the lookups below.
+        if !self.config.allow_msg_counter && !has_directives(block) {
+            return self.check_duplicate(now, block, &mut parsed).map(|()| parsed);
+        }
         let increment = counter::increment(block).map_err(Verdict::Refused)?;
         if increment.is_some() {
             counter::check_increment(block, message.payload, self.config.allow_msg_counter)

@@ -28,11 +28,18 @@ fn locate(block: &[u8], name: &str) -> Option<(usize, usize)> {
             && block[*at..].starts_with(name.as_bytes())
     };
     let at = memchr::memchr_iter(b'\n', block).map(|n| n + 1).find(has_name)?;
-    Some((at, value_at(at) + find(&block[value_at(at)..], b"\r\n")? + 2))
+    Some((at, value_at(at) + line_len(&block[value_at(at)..])? + 2))
 }
 
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    memchr::memmem::find(haystack, needle)
+/// Number of bytes before the first CRLF.
+fn line_len(text: &[u8]) -> Option<usize> {
+    memchr::memchr_iter(b'\r', text).find(|at| text.get(at + 1) == Some(&b'\n'))
+}
+
+/// Whether `block` has a `Nats-` field other than the message id.
+pub(super) fn has_directives(block: &[u8]) -> bool {
+    let mut lines = memchr::memchr_iter(b'\n', block).map(|at| &block[at + 1..]);
+    lines.any(|line| line.starts_with(b"Nats-") && !line.starts_with(b"Nats-Msg-Id:"))
 }
 
 /// Parses digits only, without a sign.
@@ -114,12 +121,12 @@ pub(crate) fn remove_header(block: &[u8], name: &str) -> Vec<u8> {
 
 /// `block` without the fields whose name satisfies `should_remove`; empty if none are left.
 pub(crate) fn remove_where(block: &[u8], should_remove: impl Fn(&[u8]) -> bool) -> Vec<u8> {
-    let Some(end) = find(block, b"\r\n").map(|at| at + 2) else {
+    let Some(end) = line_len(block).map(|at| at + 2) else {
         return Vec::new();
     };
     let mut out = block[..end].to_vec();
     let mut rest = &block[end..];
-    while let Some(stop) = find(rest, b"\r\n").filter(|stop| *stop > 0) {
+    while let Some(stop) = line_len(rest).filter(|stop| *stop > 0) {
         let (line, tail) = rest.split_at(stop + 2);
         rest = tail;
         let name = line.split(|b| *b == b':').next().unwrap_or_default();
@@ -179,6 +186,25 @@ mod tests {
         for (text, ttl) in cases {
             assert_eq!(parse_ttl(text), ttl, "{}", String::from_utf8_lossy(text));
         }
+    }
+
+    #[test]
+    fn only_ids_and_application_fields_need_no_checks() {
+        assert!(!has_directives(
+            b"NATS/1.0\r\nNats-Msg-Id: Nats-1\r\nA: 1\r\n\r\n"
+        ));
+        assert!(has_directives(
+            b"NATS/1.0\r\nNats-Msg-Id: 1\r\nNats-TTL: 1\r\n\r\n"
+        ));
+    }
+
+    #[test]
+    fn only_crlf_ends_a_value() {
+        assert_eq!(
+            header(b"NATS/1.0\r\nA: 1\r2\n\r\r\n\r\n", "A"),
+            Some(&b"1\r2\n\r"[..])
+        );
+        assert_eq!(header(b"NATS/1.0\r\nA: 1\r", "A"), None);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::files::fill_rate::FillRate;
 use super::frame::{BODY_AT, Seed};
 use super::reader::FrameReader;
 use super::writer::Entry;
+use crate::batch::EntryBody;
 use crate::crypto::Sealer;
 use crate::disk::direct::DirectWriter;
 use crate::disk::{DIRECT_BYTES, DiskFile, ZEROS, page_remainder};
@@ -23,6 +24,8 @@ const STEP_BYTES_MIN: u64 = 256 * 1024;
 const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Group commits larger than this are not padded to a page boundary. That limits padding to about a third of the file.
 const PADDED_BYTES_MAX: u64 = DIRECT_BYTES as u64 / 2;
+/// Number of messages in a small round from which further rounds are likely to follow at once.
+const BUSY_MESSAGES_MIN: u32 = 4;
 
 pub(super) struct CurrentFile {
     pub(super) id: u64,
@@ -64,6 +67,16 @@ impl CurrentFile {
         let file = self.file.as_ref();
         self.tail
             .write(direct_writer, file, self.at, &frames, total, direct)
+    }
+
+    /// Whether small rounds follow each other closely enough for direct I/O. Switching to it costs an extra write, so it
+    /// starts only with concurrent messages in `entries`, and lasts until a marker or an unsynced entry is written.
+    pub(super) fn is_busy(&self, entries: &[Entry]) -> bool {
+        let messages = entries.iter().map(|entry| match &entry.body {
+            EntryBody::Messages(batch) => batch.count,
+            EntryBody::Command(_) => 0,
+        });
+        self.tail.is_uncached() || messages.fold(0, u32::saturating_add) >= BUSY_MESSAGES_MIN
     }
 
     /// Whether to pad a small synced round of `bytes` to the end of its page. If as much is written for the next sync as

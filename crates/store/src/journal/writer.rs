@@ -33,8 +33,8 @@ use crate::disk::{is_full, is_transient};
 use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 
-/// Minimum size of a synced round for direct I/O. At 45 KiB that takes two thirds of the time and half of the CPU time;
-/// a page or two gain nothing.
+/// Size from which a synced round always uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
+/// CPU time.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 /// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
 const LARGE_ROUND_DIVISOR: u64 = 128;
@@ -261,12 +261,10 @@ impl Writer {
         if size == Size::Small && current.should_pad(layout.total, command_bytes) {
             layout.fill_page(&context).map_err(io::Error::other)?;
         }
-        if let Err(error) = current.append(
-            &mut self.direct_writer,
-            layout.parts(),
-            layout.total,
-            size.is_direct(),
-        ) {
+        // A direct write would first have to flush the cached page of unsynced entries.
+        let is_direct =
+            size.is_direct() || size == Size::Small && self.unsynced.is_empty() && current.is_busy(frames);
+        if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, is_direct) {
             current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);
         }
@@ -604,17 +602,22 @@ mod tests {
 
     /// Writes `rounds` of `round_bytes` ones each, and returns the contents of the journal's files.
     fn file_contents(file_bytes: u64, rounds: u64, round_bytes: usize) -> Vec<Vec<u8>> {
+        let batch = |n| Batch::from_disk(Bytes::from(vec![1; round_bytes]), Seq(n), 1);
+        write_rounds(file_bytes, (1..=rounds).map(|n| (batch(n), false)))
+    }
+
+    /// The same for any batches, each with whether it is relaxed.
+    fn write_rounds(file_bytes: u64, rounds: impl Iterator<Item = (Batch, bool)>) -> Vec<Vec<u8>> {
         let folder = tempfile::tempdir().unwrap();
         let journal = journal(folder.path().to_owned(), file_bytes);
-        for n in 1..=rounds {
+        for (n, (batch, relaxed)) in (1..).zip(rounds) {
             let (sender, receiver) = mpsc::channel();
-            let batch = Batch::from_disk(Bytes::from(vec![1; round_bytes]), Seq(n), 1);
             let pending = Pending {
                 group: GroupId(1),
                 index: LogIndex(n),
                 body: EntryBody::Messages(batch),
                 refused: None,
-                relaxed: false,
+                relaxed,
                 replica: None,
                 done: Box::new(move |result| sender.send(result).unwrap()),
             };
@@ -642,6 +645,25 @@ mod tests {
         };
         assert_eq!(crossings(1104), 0);
         assert!(crossings(2504) > 10, "padding would waste too much of the file");
+    }
+
+    #[test]
+    fn direct_and_cached_rounds_share_pages() {
+        let round = |n: u8| {
+            let count = if n.is_multiple_of(3) { 8 } else { 1 };
+            (
+                Batch::from_disk(vec![n; 600].into(), Seq(n.into()), count),
+                n.is_multiple_of(5),
+            )
+        };
+        let file = write_rounds(16 << 20, (1..=60).map(round)).remove(0);
+        let bodies = file
+            .chunk_by(PartialEq::eq)
+            .filter(|run| run[0] > 0 && run.len() >= 600);
+        assert_eq!(
+            bodies.map(|run| run[0]).collect::<Vec<_>>(),
+            (1..=60).collect::<Vec<_>>()
+        );
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) struct Round {
 pub(crate) enum Size {
     /// Of any size, but not synced at once. Written through the page cache.
     Unsynced,
-    /// Written through the page cache, and possibly padded to the end of its page.
+    /// Written through the page cache unless the journal is busy, and possibly padded to the end of its page.
     Small,
     /// Written with direct I/O.
     Medium,

@@ -1,5 +1,5 @@
-//! Appends bytes to a journal file: small rounds through the page cache, large ones with direct I/O. Direct I/O needs
-//! full pages, so the last partial page is kept in memory. Knows nothing of the frame format.
+//! Appends bytes to a journal file, through the page cache or with direct I/O. That needs full pages, so the last
+//! partial page is kept in memory. Knows nothing of the frame format.
 
 use std::io::{self, IoSlice};
 use std::iter::once;
@@ -37,11 +37,11 @@ impl TailPage {
     }
 
     /// Whether the last write used direct I/O.
-    pub(super) const fn is_uncached(&self) -> bool {
+    pub(crate) const fn is_uncached(&self) -> bool {
         self.is_uncached
     }
 
-    /// Writes `frames` at offset `at`: `total` bytes, followed by padding. A `large` write uses direct I/O if the start
+    /// Writes `frames` at offset `at`: `total` bytes, followed by padding. With `direct` it uses direct I/O, if the start
     /// of its first page is known.
     ///
     /// # Errors
@@ -53,10 +53,10 @@ impl TailPage {
         at: u64,
         frames: &[&[u8]],
         total: u64,
-        large: bool,
+        direct: bool,
     ) -> io::Result<()> {
         let Self { prefix, is_uncached } = std::mem::take(self);
-        let direct = large && prefix.is_some();
+        let direct = direct && prefix.is_some();
         let before = prefix.as_deref().filter(|_| direct || is_uncached);
         let before = before.unwrap_or_default();
         let from = at - before.len() as u64;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 
 use super::{Batch, Clock, Load, batch_of, publishes};
 use crate::meter::{Meter, Sample};
@@ -153,7 +153,7 @@ pub(super) fn fan_out_from(server: &Server, other: &Server, load: &Load, size: u
     }
     while wires[0].take()? > 0 {}
     let batch = batch("bench.one", batch_of(size), size);
-    through(server, load, 1, &batch, wires, 1)
+    through(server, load, 1, &batch, wires, 1).with_context(|| other.log())
 }
 
 /// `publishers` send to one queue group of `members`.

@@ -1,5 +1,6 @@
 //! Spawns tasks so that a panic never goes unnoticed, and runs long work without blocking the runtime.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 
@@ -37,6 +38,23 @@ fn catch_panic(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl 
             clean_up();
         }
     })
+}
+
+thread_local! {
+    static YIELDS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Lets the worker run its other tasks and poll the sockets. Until then no other worker can take this task, so unlike
+/// tokio's function this one counts the [`yields`].
+pub async fn yield_now() {
+    YIELDS.set(YIELDS.get() + 1);
+    tokio::task::yield_now().await;
+}
+
+/// Number of calls of [`yield_now`] on this thread.
+#[must_use]
+pub fn yields() -> u64 {
+    YIELDS.get()
 }
 
 /// Copying or checking this much data would delay the heartbeats of a busy server, so it uses [`run_blocking`].

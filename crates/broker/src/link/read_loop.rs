@@ -92,7 +92,7 @@ async fn on_ready(handler: &mut impl LinkHandler, ready: Ready) {
             Err(_) => return conn.close(CloseReason::ReadError),
         }
     }
-    tokio::task::yield_now().await;
+    natterjack_net::spawn::yield_now().await;
 }
 
 fn parse(handler: &mut impl LinkHandler) {

@@ -195,7 +195,7 @@ impl Task {
                 break;
             }
         }
-        tokio::task::yield_now().await;
+        natterjack_net::spawn::yield_now().await;
     }
 
     /// Flushes the output caused by the last read. If the read was interrupted after too many deliveries, processes the
@@ -207,7 +207,7 @@ impl Task {
             if !self.interrupted || self.session.conn.is_closed() || self.session.pending_login.is_some() {
                 return;
             }
-            tokio::task::yield_now().await;
+            natterjack_net::spawn::yield_now().await;
             self.parse_buffered();
         }
     }

@@ -8,11 +8,10 @@ use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
 use natterjack_net::clock;
-use natterjack_net::spawn::spawn_critical;
+use natterjack_net::spawn::{spawn_critical, yield_now};
 use natterjack_store::{InlineCommitter, Store};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::{Sender, channel};
-use tokio::task::yield_now;
 
 use self::gather::{Gatherer, Load};
 use self::standby::Standby;

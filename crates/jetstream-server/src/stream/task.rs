@@ -33,7 +33,7 @@ use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
-use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
+use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking, yield_now};
 use natterjack_net::timer::Timer;
 use tokio::time::timeout;
 
@@ -152,7 +152,7 @@ impl StreamTask {
                 continue;
             }
             if has_more {
-                tokio::task::yield_now().await;
+                yield_now().await;
                 continue;
             }
             let due = [
@@ -170,7 +170,7 @@ impl StreamTask {
             if self.cx.stream.backlog.unapplied.bytes() > 0
                 && self.cx.stream.inbox.peek(Inbox::is_small_batch)
             {
-                tokio::task::yield_now().await;
+                yield_now().await;
             }
         }
         self.cx.stream.inbox.close();

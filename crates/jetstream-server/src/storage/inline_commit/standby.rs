@@ -7,15 +7,27 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use natterjack_net::clock;
+use natterjack_net::spawn::yields;
 use tokio::runtime::Handle;
 
 /// How long a standby lasts after it was last extended, and so the longest that it can delay any task.
 const STANDBY_NS: u64 = 2_000_000;
 /// Larger runtimes have no standby. Each worker on standby wakes once per [`STANDBY_NS`], which would outweigh the gain.
 const WORKERS_MAX: usize = 16;
+
+/// Identifies a worker, and changes when a task yields on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct WorkerState(ThreadId, u64);
+
+impl WorkerState {
+    fn current() -> Self {
+        Self(thread::current().id(), yields())
+    }
+}
 
 /// Shared by the workers of one runtime.
 #[derive(Debug, Default)]
@@ -54,17 +66,19 @@ impl Standby {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, join)
             .is_ok()
         {
-            // The worker runs this task next. Blocking right here would leave it marked as searching for work, and
-            // tokio would then wake no worker for the tasks of other threads.
-            let standby = Arc::clone(self);
-            drop(runtime.spawn(async move { standby.block() }));
+            // The worker usually runs this task next. Blocking right here would leave it marked as searching for work,
+            // and tokio would then wake no worker for the tasks of other threads.
+            let (standby, idle) = (Arc::clone(self), WorkerState::current());
+            drop(runtime.spawn(async move { standby.block(idle) }));
         }
     }
 
-    /// Returns to the scheduler even if the standby was extended meanwhile: a task may have yielded on this worker, and
-    /// no other worker can run it.
-    fn block(&self) {
-        std::thread::sleep(self.remaining().unwrap_or_default());
+    /// Blocks only the worker that was `idle`, and only if no task has yielded on it since: no other worker can run
+    /// such a task. Yields inside tokio are not counted, so this returns even if the standby was extended meanwhile.
+    fn block(&self, idle: WorkerState) {
+        if WorkerState::current() == idle {
+            thread::sleep(self.remaining().unwrap_or_default());
+        }
         self.workers.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -108,6 +122,22 @@ mod tests {
             runtime.spawn(async move { sender.send(n) });
             assert_eq!(receiver.recv_timeout(DEADLINE), Ok(n));
         }
+    }
+
+    #[test]
+    fn a_worker_with_a_yielded_task_does_not_stand_by() {
+        let standby = Standby::default();
+        standby.until_ns.store(u64::MAX, Ordering::Relaxed);
+        standby.workers.store(2, Ordering::Relaxed);
+        let (other_worker, (sender, receiver)) = (WorkerState::current(), sync_channel(1));
+        thread::spawn(move || {
+            standby.block(other_worker);
+            let idle = WorkerState::current();
+            futures_util::FutureExt::now_or_never(natterjack_net::spawn::yield_now());
+            standby.block(idle);
+            sender.send(standby.has_workers())
+        });
+        assert_eq!(receiver.recv_timeout(DEADLINE), Ok(false));
     }
 
     #[test]

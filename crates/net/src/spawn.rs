@@ -44,8 +44,8 @@ thread_local! {
     static YIELDS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Lets the worker run its other tasks and poll the sockets. Until then no other worker can take this task, so unlike
-/// tokio's function this one counts the [`yields`].
+/// Like tokio's `yield_now`, but increments [`yields`]. Other workers cannot steal a yielded task, so a worker checks
+/// that counter before it blocks.
 pub async fn yield_now() {
     YIELDS.set(YIELDS.get() + 1);
     tokio::task::yield_now().await;

@@ -89,7 +89,7 @@ impl TaskWaker {
         !self.is_queued.swap(true, Ordering::AcqRel)
     }
 
-    /// Must precede each poll. The swap makes the writes of those wakers visible that found the slot queued.
+    /// Must precede each poll. Unlike a store, the swap synchronises with wake-ups that found the flag already set.
     fn dequeue(&self) {
         self.is_queued.swap(false, Ordering::AcqRel);
     }
@@ -115,7 +115,7 @@ impl Wake for TaskWaker {
     }
 }
 
-/// Holds one task after another, so that a short task needs no waker of its own.
+/// A task and its waker. Slots are reused, so that spawning rarely allocates a waker.
 struct Slot {
     task: Option<Task>,
     shared: Arc<TaskWaker>,
@@ -134,7 +134,7 @@ impl Group {
         self.free.len() == self.slots.len() && self.scheduler.state.lock().spawned.is_empty()
     }
 
-    /// Puts `task` into a slot, and returns that unless it is queued already.
+    /// Stores `task` in a free slot. Returns the slot number if the caller must add it to the run queue.
     fn insert(&mut self, task: Task) -> Option<usize> {
         let number = self.free.pop().unwrap_or_else(|| {
             let shared = TaskWaker::new(self.slots.len(), &self.scheduler);
@@ -166,7 +166,7 @@ impl Group {
         }
     }
 
-    /// Polls the woken tasks in order, and calls `finish` with the slot of each, until that is ready or no task is woken.
+    /// Polls tasks until the run queue is empty or `finish` is ready. Calls `finish` with the slot number after each poll.
     fn poll_until<T>(
         &mut self,
         context: &Context<'_>,

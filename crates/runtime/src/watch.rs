@@ -45,7 +45,7 @@ pub struct Sender<T>(Arc<Shared<T>>);
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
-    /// Its key among the waiters, once it has waited.
+    /// Identifies this receiver's waker in [`Waiters`]. Assigned on the first wait.
     id: Option<u64>,
 }
 
@@ -127,7 +127,8 @@ impl<T> Receiver<T> {
     }
 
     fn poll_changed(&mut self, waker: &Waker) -> Poll<Result<(), RecvError>> {
-        // In this order, neither a wake-up nor the last change before the close is missed.
+        // Lock first, so that no wake-up is lost. Read `senders` before `version`, so that a value sent just before
+        // the channel closed is still reported.
         let mut waiters = self.shared.waiters.lock();
         let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
         let version = self.shared.version.load(Ordering::SeqCst);

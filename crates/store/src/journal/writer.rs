@@ -261,7 +261,7 @@ impl Writer {
         if size == Size::Small && current.should_pad(layout.total, command_bytes) {
             layout.fill_page(&context).map_err(io::Error::other)?;
         }
-        // A direct write would first have to flush the cached page of unsynced entries.
+        // Small rounds avoid direct I/O after unsynced entries: the kernel would first write back their dirty page.
         let is_direct =
             size.is_direct() || size == Size::Small && self.unsynced.is_empty() && current.is_busy(frames);
         if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, is_direct) {

@@ -7,10 +7,10 @@ use natterjack_store::LogIndex;
 
 use crate::member::Status;
 
-/// Number of polls that are remembered. Older ones are more than a heartbeat interval ago.
+/// Number of samples kept, one for each poll. They cover more than a heartbeat interval.
 const POLLS_MAX: usize = 8;
 
-/// The time of each recent poll, and the last entry of the log then.
+/// Recent samples of the leader's last log index, with their times.
 #[derive(Debug)]
 pub(super) struct Contact(VecDeque<(Duration, Option<LogIndex>)>);
 

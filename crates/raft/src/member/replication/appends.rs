@@ -255,6 +255,10 @@ where
         };
         match requests.poll_next_unpin(context) {
             Poll::Ready(Some(mut later)) if later.prev_log_id == last_of(&queued.request) => {
+                // These entries arrived during the delay, which therefore was no pause.
+                if let Some((at, _)) = self.burst.as_mut().filter(|_| !later.entries.is_empty()) {
+                    *at = Rt::Instant::now();
+                }
                 queued.request.entries.append(&mut later.entries);
                 queued.request.leader_commit = later.leader_commit;
             }
@@ -619,6 +623,30 @@ mod tests {
         for follower in [&mut first, &mut second] {
             assert!(follower.submit(messages(busy_at + 1, 1)).await.is_some());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_delay_does_not_end_the_burst() {
+        let (mut first, mut lazy) = prompt_pair().await;
+        for follower in [&mut first, &mut lazy] {
+            assert_eq!(follower.submit(messages(2, 1)).await, Some(2));
+            assert!(timeout(BUSY_TIMEOUT, follower.results.recv()).await.is_err());
+            follower.acknowledge().await;
+        }
+        for index in 3..=4 {
+            assert_eq!(first.submit(messages(index, 20)).await, Some(index));
+            first.acknowledge().await;
+            assert_eq!(lazy.submit(messages(index, 20)).await, None);
+        }
+        assert!(
+            timeout(BUSY_TIMEOUT * 9 / 10, lazy.received.recv())
+                .await
+                .is_err()
+        );
+        assert_eq!(lazy.received.recv().await, Some((4, Channel::Quick)));
+        lazy.acknowledge().await;
+        assert_eq!(first.submit(messages(5, 20)).await, Some(5));
+        assert_eq!(lazy.submit(messages(5, 1)).await, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,9 +11,9 @@ use natterjack_net::socket::write::Flushed;
 use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::transform::Mapping;
 
-use super::RemoteReceiver;
 use super::sub::SubRef;
 use super::trace::Trace;
+use super::{ACK_PREFIX, RemoteReceiver};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
@@ -177,7 +177,8 @@ impl Dispatcher {
         if let Some(matched) = self.cache.get(subject) {
             return Arc::clone(matched);
         }
-        if !self.recent.is_empty() && !self.check_recent(subject) {
+        // Each delivery has its own ack subject. Caching it would evict useful results, under the account's cache lock.
+        if subject.starts_with(ACK_PREFIX) || !self.recent.is_empty() && !self.check_recent(subject) {
             return self.match_uncached(subject);
         }
         let matched = self.account.sublist.read().matches(subject);
@@ -261,5 +262,23 @@ impl Dispatcher {
             self.broker.counters.received.add(received);
             self.account.received.add(received);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_config::Options;
+
+    use super::*;
+
+    #[test]
+    fn ack_subjects_stay_out_of_the_accounts_cache() {
+        let broker = Broker::new(Options::default(), "test").unwrap();
+        let account = broker.accounts.add(Account::new("A", true));
+        let mut dispatcher = Dispatcher::new(&broker, &account);
+        for subject in ["orders", "$JS.ACK.S.c.1.1.1.1.0", "$JS.ACK.S.c.1.2.2.1.0"] {
+            dispatcher.matches(subject.as_bytes());
+        }
+        assert_eq!(account.sublist.read().stats().num_cache, 1);
     }
 }

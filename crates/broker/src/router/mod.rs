@@ -39,6 +39,8 @@ use trace::Undelivered;
 
 /// Prefix of clients' inboxes.
 const INBOX: &[u8] = b"_INBOX.";
+/// Prefix of the subjects on which consumers acknowledge deliveries.
+const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
 /// Encoded forms of a message, with and without headers, made on demand.
 #[derive(Debug, Default)]

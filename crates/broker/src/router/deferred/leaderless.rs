@@ -12,12 +12,12 @@ use natterjack_subject::tokens;
 
 use crate::account::Account;
 use crate::hooks::ReplicatedStream;
+use crate::router::ACK_PREFIX;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Sub, SubRef, Target};
 
 const PULL_PREFIX: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
-const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 /// Tokens after the prefix of a v1 ack subject. A v2 subject has the domain and the account hash before them.
 const ACK_TOKENS: usize = 7;
 

@@ -14,15 +14,13 @@ use crate::conn::Conn;
 use crate::link::leaf::link::Leaf;
 use crate::link::route::link::Route;
 use crate::link::send_protocol;
-use crate::router::NextHop;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::{Routed, Via};
 use crate::router::sub::{Sub, Target};
+use crate::router::{ACK_PREFIX, NextHop};
 
 /// First version of the protocol between servers that has tracing (nats-server 2.11).
 const PROTOCOL_MIN: u8 = 3;
-/// Prefix of the reply subject of a consumer's delivery.
-const ACK: &[u8] = b"$JS.ACK.";
 
 /// Whether a server that speaks `protocol` traces messages.
 pub(crate) fn supports_tracing(protocol: impl Into<i128>) -> bool {
@@ -101,7 +99,7 @@ impl Dispatcher {
             Link::Leaf(leaf) => leaf.rules.may_receive(dest),
         };
         let ingress = link.ingress(subject, message);
-        let action = if !message.reply.is_some_and(|reply| reply.starts_with(ACK)) {
+        let action = if !message.reply.is_some_and(|reply| reply.starts_with(ACK_PREFIX)) {
             self.begin_trace(&ingress, &may_publish)
         } else if destinations(ingress.headers).all(|dest| self.allows_dest(dest, &may_publish)) {
             // A consumer delivers the headers that were stored. Acting on them could drop the message at every attempt.

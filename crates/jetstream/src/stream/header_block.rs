@@ -38,8 +38,9 @@ fn line_len(text: &[u8]) -> Option<usize> {
 
 /// Whether `block` has a `Nats-` field other than the message id.
 pub(super) fn has_directives(block: &[u8]) -> bool {
-    let mut lines = memchr::memchr_iter(b'\n', block).map(|at| &block[at + 1..]);
-    lines.any(|line| line.starts_with(b"Nats-") && !line.starts_with(b"Nats-Msg-Id:"))
+    has_field(block, |name| {
+        name.starts_with(b"Nats-") && name != headers::MSG_ID.as_bytes()
+    })
 }
 
 /// Parses digits only, without a sign.
@@ -108,9 +109,8 @@ pub(crate) fn replace_header(block: &[u8], name: &str, value: &[u8]) -> Vec<u8> 
 
 /// Whether any field name in `block` satisfies `predicate`.
 pub(crate) fn has_field(block: &[u8], predicate: impl Fn(&[u8]) -> bool) -> bool {
-    let fields = block.split(|b| *b == b'\n').skip(1);
-    fields
-        .map(|line| line.split(|b| *b == b':').next().unwrap_or_default())
+    memchr::memchr_iter(b'\n', block)
+        .filter_map(|at| block[at + 1..].split(|b| matches!(b, b':' | b'\n')).next())
         .any(predicate)
 }
 

@@ -262,8 +262,8 @@ impl Writer {
             layout.fill_page(&context).map_err(io::Error::other)?;
         }
         // Small rounds avoid direct I/O after unsynced entries: the kernel would first write back their dirty page.
-        let is_direct =
-            size.is_direct() || size == Size::Small && self.unsynced.is_empty() && current.is_busy(frames);
+        let is_direct = size.is_always_direct()
+            || size == Size::Small && self.unsynced.is_empty() && current.is_busy(frames);
         if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, is_direct) {
             current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);

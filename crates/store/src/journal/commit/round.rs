@@ -36,7 +36,7 @@ pub(crate) enum Size {
 }
 
 impl Size {
-    pub(crate) const fn is_direct(self) -> bool {
+    pub(crate) const fn is_always_direct(self) -> bool {
         matches!(self, Self::Medium | Self::Large)
     }
 }

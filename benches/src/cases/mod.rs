@@ -187,6 +187,8 @@ const CASES: &[Case] = &[
     }),
     core("disk/1x128", |s, l| disk::synced_writes(s, l, 128)),
     core("disk/1x4k", |s, l| disk::synced_writes(s, l, 4096)),
+    core("disk/8x64k", |s, l| disk::synced_appends(s, l, 8, 64 << 10)),
+    core("disk/128x4k", |s, l| disk::synced_appends(s, l, 128, 4096)),
     core("disk/echo/1x128", |s, l| disk::synced_echoes(s, l, 128)),
     jetstream("js_file/default/1x128", |s, l| {
         jetstream::publish(s, l, FILE, 1, 128)

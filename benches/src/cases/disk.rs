@@ -17,6 +17,8 @@ use crate::server::Server;
 
 /// Size of the file. It is filled beforehand, so that no sync has to record a new length.
 const FILE_BYTES: usize = 16 << 20;
+/// Space that an appended file reserves at a time: the size of a journal file.
+const RESERVE_STEP_BYTES: usize = 16 << 20;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 fn filled_file() -> Result<File> {
@@ -76,7 +78,7 @@ pub(super) fn synced_echoes(server: &Server, load: &Load, size: usize) -> Result
 }
 
 /// Repeatedly appends and syncs `count` messages of `size` bytes, by the fastest method known: one direct write from a
-/// huge page into reserved space. Unlike the small cases it never overwrites, since a stream keeps these bytes.
+/// huge page into reserved space. Unlike [`synced_writes`] it never overwrites, since a stream keeps these bytes.
 pub(super) fn synced_appends(server: &Server, load: &Load, count: usize, size: usize) -> Result<Sample> {
     let folder = tempfile::tempdir()?;
     let file = OsDisk.open(&folder.path().join("appends"))?;
@@ -90,7 +92,7 @@ pub(super) fn synced_appends(server: &Server, load: &Load, count: usize, size: u
     let (meter, clock) = (Meter::start(server), Clock::new(load));
     while !clock.is_over() {
         let (since, at) = (Instant::now(), waits.len() * bytes.len());
-        file.reserve((at + bytes.len()).next_multiple_of(FILE_BYTES) as u64)?;
+        file.reserve((at + bytes.len()).next_multiple_of(RESERVE_STEP_BYTES) as u64)?;
         if !file.write_direct(&mut [IoSlice::new(bytes)], at as u64)? {
             file.write_at(&mut [IoSlice::new(bytes)], at as u64)?;
         }

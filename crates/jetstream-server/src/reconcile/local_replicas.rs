@@ -361,7 +361,8 @@ impl LocalReplicas {
         let mut table = self.0.lock();
         let all = table.by_group.values_mut();
         all.filter_map(|replica| {
-            let is_recovering = replica.stream.is_recovering();
+            // A replica has no member while it installs a snapshot, which does not end its recovery.
+            let is_recovering = replica.stream.member()?.is_recovering();
             let was_recovering = std::mem::replace(&mut replica.was_recovering, is_recovering);
             (was_recovering && !is_recovering).then(|| replica.clone())
         })

@@ -138,6 +138,10 @@ fn a_new_replica_takes_an_old_stream_over() -> Outcome {
         );
         let ack = publish_seen(&other).await?;
         assert_eq!((ack.duplicate, ack.sequence), (true, 1), "ids are known as well");
+        for server in &servers {
+            let recoveries = server.log()?.matches("'$G > S' finished recovery").count();
+            assert!(recoveries <= 1, "installing a snapshot does not end a recovery");
+        }
         Ok(())
     })
 }

@@ -107,8 +107,14 @@ impl Stream {
 
     /// Status of the local member of a consumer's `own_group`, or else of the stream's member.
     pub(crate) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
-        let member = own_group.and_then(|own_group| own_group.member.as_ref());
-        member.map_or_else(|| self.raft_status(), |member| member.status())
+        let member = self.consumer_member(own_group);
+        member.map(|member| member.status()).unwrap_or_default()
+    }
+
+    /// The local member of a consumer's own group, or else that of the stream's.
+    pub(crate) fn consumer_member(&self, own_group: Option<&ConsumerGroupInfo>) -> Option<Arc<Member>> {
+        let member = own_group.and_then(|own_group| own_group.member.clone());
+        member.or_else(|| self.member())
     }
 
     /// The raft group of the consumer `name`, if it has its own.

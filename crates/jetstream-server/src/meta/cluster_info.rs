@@ -14,7 +14,7 @@ use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::stream::{Retention, StreamAlternate, StreamConfig, StreamInfo};
 use natterjack_jsapi::{Nanos, json, response};
 use natterjack_net::clock;
-use natterjack_peers::Peer;
+use natterjack_peers::{Member, Peer};
 use natterjack_raft::member::{ServerId, Status, server_key};
 use natterjack_store::LogIndex;
 use natterjack_subject::names::name_hash;
@@ -85,6 +85,16 @@ pub fn peer_infos(
     replicas
 }
 
+/// Clears `current` for those of `servers` that could not help to elect a new leader yet. Operators take `current` to
+/// mean that the leader can safely be stopped.
+fn require_ready(info: &mut GroupInfo, servers: &BTreeSet<ServerId>, member: Option<&Member>) {
+    let ready = member.map(Member::ready_voters).unwrap_or_default();
+    for key in servers.difference(&ready).map(|id| server_key(*id)) {
+        let matching = info.replicas.iter_mut().filter(|replica| replica.peer == key);
+        matching.for_each(|replica| replica.current = false);
+    }
+}
+
 /// A consumer's replica count. By default that is the stream's, or one for a consumer that is deleted when inactive.
 pub(crate) fn consumer_replica_count(
     config: &ConsumerConfig,
@@ -147,17 +157,7 @@ impl ClusterView<'_> {
             let since = replica.leads_since();
             info.leader_since = since.or_else(|| replica.leads().then(clock::wall));
             info.desired = self.desired_state(&assigned, &status);
-            // Operators take `current` to mean that the leader can safely fail, which is not true until the new peers
-            // vote.
-            let is_joint = status.members.voters.len() > 1;
-            let waiting = assigned
-                .members
-                .iter()
-                .filter(|id| is_joint || !status.members.is_voter(**id));
-            for key in waiting.map(|id| server_key(*id)) {
-                let matching = info.replicas.iter_mut().filter(|replica| replica.peer == key);
-                matching.for_each(|replica| replica.current = false);
-            }
+            require_ready(&mut info, &assigned.members, replica.stream.member().as_deref());
         }
         info
     }
@@ -309,6 +309,8 @@ impl ClusterView<'_> {
         };
         let status = replica.stream.consumer_raft_status(own_group.as_ref());
         self.fill_group_info(&mut info, servers, &status, leader);
+        let member = replica.stream.consumer_member(own_group.as_ref());
+        require_ready(&mut info, &assigned.members, member.as_deref());
         info.raft_group =
             consumer_group_name(group, &consumer.name, consumer.config.mem_storage, replica_count);
         info

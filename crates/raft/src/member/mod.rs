@@ -16,6 +16,7 @@
 
 mod change;
 mod epoch;
+mod failover;
 mod leadership;
 mod log;
 mod machine;
@@ -100,6 +101,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     /// The term of a leadership transfer that its target did not complete.
     failed_transfer_term: AtomicU64,
     recovery: Arc<Recovery<Rt>>,
+    recovering_peers: Arc<Mutex<failover::RecoveringPeers>>,
     voter: Arc<Voter<Rt>>,
     /// Whether the last append or heartbeat since the start was handled. `false` before the first one.
     has_leader_contact: AtomicBool,
@@ -169,7 +171,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reporter: Arc::clone(&reporter),
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
-        let (min_matched, lazy_replication) = (Arc::default(), Arc::default());
+        let (min_matched, lazy_replication, recovering_peers) = Default::default();
         let call = recovery::caller(transport.clone());
         let owner = transport.clone();
         let is_managed = move || owner.is_recovery_managed();
@@ -180,6 +182,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             purged,
             min_matched: Arc::clone(&min_matched),
             lazy_replication: Arc::clone(&lazy_replication),
+            recovering_peers: Arc::clone(&recovering_peers),
             reporter: Arc::clone(&reporter),
         };
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
@@ -198,6 +201,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         Ok(Self {
             me,
             recovery,
+            recovering_peers,
             has_restarted,
             fence,
             voter,

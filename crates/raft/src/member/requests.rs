@@ -86,6 +86,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let response = Response {
             reply: Some(reply),
             has_waiting_reads,
+            is_recovering: self.is_recovering(),
         };
         Ok(response.encode_to_vec().into())
     }

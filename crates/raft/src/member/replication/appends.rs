@@ -255,7 +255,7 @@ where
         };
         match requests.poll_next_unpin(context) {
             Poll::Ready(Some(mut later)) if later.prev_log_id == last_of(&queued.request) => {
-                // These entries arrived during the delay, which therefore was no pause.
+                // Merged entries restart `BUSY_TIMEOUT`, or a long delay would end the burst by itself.
                 if let Some((at, _)) = self.burst.as_mut().filter(|_| !later.entries.is_empty()) {
                     *at = Rt::Instant::now();
                 }
@@ -375,6 +375,7 @@ mod tests {
             let response = Response {
                 reply,
                 has_waiting_reads: self.has_waiting_reads,
+                is_recovering: false,
             };
             Ok(response.encode_to_vec().into())
         }
@@ -438,6 +439,7 @@ mod tests {
             min_matched: Arc::default(),
             purged: Arc::default(),
             lazy_replication: Arc::clone(lazy_replication),
+            recovering_peers: Arc::default(),
             reporter: Arc::new(Reporter::new(1, None, applied_state, Box::new(drop))),
             voting: SharedVoting::new::<TokioRuntime>(1, None),
             conflicts: std::collections::BTreeMap::new(),

@@ -17,11 +17,13 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, OptionalSend};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::appends::AppendPipeline;
 use super::lazy_replication::{LazyReplication, PendingAppend};
 use super::wire::{Append, Call, Reply, Request, RequestVote, Response, SnapshotRequired, TransferLeader};
+use crate::member::failover::RecoveringPeers;
 use crate::member::leadership::voter::SharedVoting;
 use crate::member::log::body::{Position, ServerId};
 use crate::member::reporter::Reporter;
@@ -85,6 +87,7 @@ pub(crate) struct Network<T> {
     /// Index of the last purged log entry; 0 until this member first purges.
     pub(crate) purged: Arc<AtomicU64>,
     pub(crate) lazy_replication: Arc<LazyReplication>,
+    pub(crate) recovering_peers: Arc<Mutex<RecoveringPeers>>,
     /// Provides the commit index, which is sent to followers too.
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) voting: Arc<SharedVoting>,
@@ -100,6 +103,7 @@ pub(crate) struct Connection<T> {
     min_matched: Arc<AtomicU64>,
     purged: Arc<AtomicU64>,
     lazy_replication: Arc<LazyReplication>,
+    recovering_peers: Arc<Mutex<RecoveringPeers>>,
     reporter: Arc<Reporter>,
     voting: Arc<SharedVoting>,
     conflicts: Arc<AtomicU64>,
@@ -117,6 +121,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             min_matched: Arc::clone(&self.min_matched),
             purged: Arc::clone(&self.purged),
             lazy_replication: Arc::clone(&self.lazy_replication),
+            recovering_peers: Arc::clone(&self.recovering_peers),
             reporter: Arc::clone(&self.reporter),
             voting: Arc::clone(&self.voting),
             conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
@@ -141,6 +146,9 @@ impl<T: Transport> Connection<T> {
         let response = Response::decode(encoded).map_err(io::Error::other)?;
         self.has_waiting_reads
             .store(response.has_waiting_reads, Ordering::Relaxed);
+        self.recovering_peers
+            .lock()
+            .record(self.to, response.is_recovering);
         response
             .reply
             .ok_or_else(|| io::Error::other("an empty response"))

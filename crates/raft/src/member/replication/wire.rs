@@ -230,13 +230,16 @@ pub(crate) struct Response {
     /// Whether reads on the sender have recently waited to learn of a commit.
     #[prost(bool, tag = "16")]
     pub(crate) has_waiting_reads: bool,
+    /// Whether the sender is recovering. Earlier versions never set it.
+    #[prost(bool, tag = "17")]
+    pub(crate) is_recovering: bool,
 }
 
 impl From<Reply> for Response {
     fn from(reply: Reply) -> Self {
         Self {
             reply: Some(reply),
-            has_waiting_reads: false,
+            ..Self::default()
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of members in one process and in virtual time: publishes, leader failures, slow disks and partitions.
 
 mod disk;
+mod failover;
 mod faults;
 mod reads;
 mod stores;

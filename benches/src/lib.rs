@@ -1,6 +1,7 @@
 //! Workspace benches of Natterjack: the load generator behind `cargo xtask bench`. Measures servers; the cases
 //! `client/…` compare clients.
 
+mod appends;
 mod cases;
 mod meter;
 mod program;
@@ -8,6 +9,7 @@ mod report;
 mod server;
 mod wire;
 
+pub use appends::{AppendBuffer, AppendFile};
 pub use cases::{Case, Load, all_cases};
 pub use meter::{Meter, Sample};
 pub use program::{Program, SyncDelay};

@@ -1,25 +1,21 @@
 //! The disk without a server: the lower bound for the cost of an acknowledged message.
 
 use std::fs::File;
-use std::io::{self, IoSlice, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt as _;
 use std::time::Instant;
 
 use anyhow::Result;
-use memmap2::MmapMut;
-use natterjack_store::{Disk as _, OsDisk};
 
 use super::core::join;
 use super::{Clock, Load};
+use crate::appends::{AppendBuffer, AppendFile};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
 
 /// Size of the file. It is filled beforehand, so that no sync has to record a new length.
 const FILE_BYTES: usize = 16 << 20;
-/// Space that an appended file reserves at a time: the size of a journal file.
-const RESERVE_STEP_BYTES: usize = 16 << 20;
-const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 fn filled_file() -> Result<File> {
     let mut file = tempfile::tempfile()?;
@@ -77,26 +73,16 @@ pub(super) fn synced_echoes(server: &Server, load: &Load, size: usize) -> Result
     Ok(meter.stop(join(echo)?).with_waits(waits))
 }
 
-/// Repeatedly appends and syncs `count` messages of `size` bytes, by the fastest method known: one direct write from a
-/// huge page into reserved space. Unlike [`synced_writes`] it never overwrites, since a stream keeps these bytes.
+/// Repeatedly appends and syncs `count` messages of `size` bytes. Unlike [`synced_writes`] it never overwrites.
 pub(super) fn synced_appends(server: &Server, load: &Load, count: usize, size: usize) -> Result<Sample> {
     let folder = tempfile::tempdir()?;
-    let file = OsDisk.open(&folder.path().join("appends"))?;
-    let mut memory = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
-    #[cfg(target_os = "linux")]
-    let _best_effort = memory.advise(memmap2::Advice::HugePage);
-    let start = memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
-    let bytes = &mut memory[start..start + count * size];
-    bytes.fill(b'x');
+    let (mut file, mut buffer) = (AppendFile::create(folder.path())?, AppendBuffer::new()?);
+    buffer.push(&vec![b'x'; count * size])?;
     let mut waits = Vec::new();
     let (meter, clock) = (Meter::start(server), Clock::new(load));
     while !clock.is_over() {
-        let (since, at) = (Instant::now(), waits.len() * bytes.len());
-        file.reserve((at + bytes.len()).next_multiple_of(RESERVE_STEP_BYTES) as u64)?;
-        if !file.write_direct(&mut [IoSlice::new(bytes)], at as u64)? {
-            file.write_at(&mut [IoSlice::new(bytes)], at as u64)?;
-        }
-        file.sync_data()?;
+        let since = Instant::now();
+        file.commit(&buffer)?;
         waits.push(since.elapsed());
     }
     Ok(meter.stop((waits.len() * count) as u64).with_waits(waits))

@@ -1,7 +1,8 @@
 //! The least that a server can do to acknowledge synced messages, as a yardstick for the application shapes. One thread
-//! reads what has arrived, writes it to a preallocated file, syncs, and replies. It has no streams, checksums,
-//! deduplication, elections or recovery, and it trusts its clients.
+//! reads what has arrived, writes it to a preallocated file, syncs, and replies; only large messages are synced by a
+//! second one. It has no streams, checksums, deduplication, elections or recovery, and it trusts its clients.
 
+mod bulk;
 mod connection;
 mod journal;
 mod server;
@@ -13,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use self::journal::Journal;
 use self::server::Server;
 
 const HOST: &str = "127.0.0.1:";
@@ -72,7 +72,7 @@ fn announce(address: SocketAddr) -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    let mut server = Server::new(Journal::create(flag("-sd").context("-sd is missing")?.as_ref())?)?;
+    let mut server = Server::new(flag("-sd").context("-sd is missing")?.as_ref())?;
     // -1 asks for any free port.
     let port = flag("-p").and_then(|port| port.parse().ok()).unwrap_or(0);
     let address = server.listen(([127, 0, 0, 1], port).into())?;

@@ -4,16 +4,20 @@
 use std::io::ErrorKind;
 use std::mem::take;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Interest, Poll, Token, Waker};
 
+use crate::bulk::{self, BulkWriter};
 use crate::connection::{Connection, Op, append_op};
 use crate::journal::Journal;
 
 /// Shared by all listeners. The token of a connection is its index.
 const LISTENER: Token = Token(usize::MAX);
+const BULK_SYNCED: Token = Token(usize::MAX - 1);
 const INFO: &[u8] = b"INFO {\"version\":\"2.15.0\",\"proto\":1,\"headers\":true,\"max_payload\":1048576}\r\n";
 const PUB_ACK: &[u8] = br#"{"stream":"S","seq":1}"#;
 /// The response to every API request. Clients accept it as both stream info and consumer info.
@@ -23,7 +27,7 @@ const ACK_SUBJECT: &str = "$JS.ACK.S.c.1.1.1.1.0";
 const JOB: &[u8] = &[0; 512];
 
 /// Encoded messages, each with the index of the connection to send it on.
-type Output = Vec<(usize, Vec<u8>)>;
+pub(crate) type Output = Vec<(usize, Vec<u8>)>;
 
 /// Messages that are synced together, and the output that waits for that.
 #[derive(Default)]
@@ -37,6 +41,7 @@ pub(crate) struct Server {
     listeners: Vec<TcpListener>,
     connections: Vec<Connection>,
     journal: Journal,
+    bulk: Arc<BulkWriter>,
     round: Round,
     /// The output of the round that the follower is syncing. The next round waits for it, which is faster than pipelining.
     unreplicated: Option<Output>,
@@ -50,9 +55,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(journal: Journal) -> Result<Self> {
+    pub(crate) fn new(folder: &Path) -> Result<Self> {
+        let (poll, journal) = (Poll::new()?, Journal::create(folder)?);
         Ok(Self {
-            poll: Poll::new()?,
+            bulk: BulkWriter::start(folder, Waker::new(poll.registry(), BULK_SYNCED)?)?,
+            poll,
             listeners: Vec::new(),
             connections: Vec::new(),
             journal,
@@ -103,6 +110,7 @@ impl Server {
             for event in &events {
                 match event.token() {
                     LISTENER => self.accept()?,
+                    BULK_SYNCED => self.release(self.bulk.take_synced()?),
                     Token(index) => self.read(index, &mut buffer)?,
                 }
             }
@@ -176,6 +184,12 @@ impl Server {
             self.consumer = Some((from, reply.to_owned()));
         } else if subject.starts_with("$JS.API.") {
             client.send(reply, "", API_RESPONSE)?;
+        } else if payload.len() >= bulk::PAYLOAD_BYTES_MIN
+            && self.follower.is_none()
+            && self.consumer.is_none()
+        {
+            self.bulk
+                .push(payload, from, client.message(reply, "", PUB_ACK)?)?;
         } else if !reply.is_empty() {
             // A publish or a confirmed ack.
             self.round.bytes.extend_from_slice(subject.as_bytes());

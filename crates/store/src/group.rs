@@ -13,7 +13,7 @@ use crate::crypto;
 use crate::disk::{Disk, read_file, replace_file};
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::recover::replay::RecoveredEntry;
-use crate::journal::{AppendError, Completion, Pending};
+use crate::journal::{AppendError, BodyChecksum, Completion, Pending};
 use crate::store::Context;
 
 const GROUP_MAGIC: [u8; 8] = *b"NJGRUP01";
@@ -198,11 +198,16 @@ impl Log {
             );
             return Err(AppendError::Io(text));
         }
+        let checksum = match self.context.pool.vault {
+            Some(_) => None,
+            None => BodyChecksum::if_large(&body),
+        };
         let index = LogIndex(self.next_index.fetch_add(1, Ordering::Relaxed));
         self.context.journal.append(Pending {
             group: self.id,
             index,
             body,
+            checksum,
             refused: refused.cloned(),
             relaxed,
             replica: None,

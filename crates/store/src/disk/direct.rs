@@ -31,6 +31,11 @@ impl DirectWriter {
         }
     }
 
+    /// Whether aligning long slices saves their copy.
+    pub(crate) const fn is_zero_copy(&self) -> bool {
+        self.zero_copy
+    }
+
     /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache. No write
     /// exceeds the buffer, or `write_bytes_max` rounded up to whole pages.
     ///

@@ -36,8 +36,10 @@ impl Polynomial {
     }
 }
 
+pub(super) const CASTAGNOLI_POLYNOMIAL: u32 = 0x82f6_3b78;
+
 static IEEE: [u32; 256] = table(0xedb8_8320);
-static CASTAGNOLI: [u32; 256] = table(0x82f6_3b78);
+static CASTAGNOLI: [u32; 256] = table(CASTAGNOLI_POLYNOMIAL);
 
 const fn table(polynomial: u32) -> [u32; 256] {
     let mut table = [0; 256];

@@ -12,6 +12,7 @@
 //! time of writing: an invalid frame up to that LSN is damage, a later one may be a torn write.
 
 use super::bitflip::{Polynomial, find_flipped_bit};
+use super::body_checksum::BodyChecksum;
 use crate::batch::{Batch, EntryBody};
 use crate::ids::{GroupId, LogIndex, Seq};
 
@@ -169,8 +170,14 @@ impl Frame {
         self.base_seq.0 & RESTARTS != 0
     }
 
-    /// Encodes the header that directly precedes `body`.
-    pub(crate) fn encode(&self, seed: &Seed, body: &[u8]) -> Option<[u8; BODY_AT]> {
+    /// Encodes the header that directly precedes `body`. A `known` checksum saves reading the body, except in an
+    /// encrypted file.
+    pub(crate) fn encode(
+        &self,
+        seed: &Seed,
+        body: &[u8],
+        known: Option<BodyChecksum>,
+    ) -> Option<[u8; BODY_AT]> {
         let mut out = [0; BODY_AT];
         let len = u32::try_from(BODY_AT + body.len()).ok()?;
         out[0..4].copy_from_slice(&len.to_le_bytes());
@@ -191,7 +198,10 @@ impl Frame {
         out[52..60].copy_from_slice(&self.base_seq.0.to_le_bytes());
         let header_crc = header_checksum(seed, &out);
         out[HEADER_BYTES..].copy_from_slice(&header_crc.to_le_bytes());
-        let crc = checksum(seed, &out, body);
+        let crc = match (known, seed.polynomial()) {
+            (Some(known), Polynomial::Castagnoli) => known.after(checksum(seed, &out, &[])),
+            _ => checksum(seed, &out, body),
+        };
         out[4..8].copy_from_slice(&crc.to_le_bytes());
         Some(out)
     }

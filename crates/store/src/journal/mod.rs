@@ -16,6 +16,7 @@
 //! checkpoint. A crash leaves every synced frame, possibly followed by a torn tail that recovery discards.
 
 pub(crate) mod bitflip;
+mod body_checksum;
 mod commit;
 mod current;
 mod erase;
@@ -44,6 +45,7 @@ use crate::batch::EntryBody;
 use crate::crypto::Vault;
 use crate::disk::{Disk, platform};
 use crate::ids::{GroupId, LogIndex};
+pub(crate) use body_checksum::BodyChecksum;
 pub use commit::inline_commit::{InlineCommitter, InlineWriter};
 use commit::{inline_commit, layout};
 pub(crate) use erase::{Erasure, Records, Scope};
@@ -94,6 +96,8 @@ pub(crate) struct Pending {
     pub(crate) group: GroupId,
     pub(crate) index: LogIndex,
     pub(crate) body: EntryBody,
+    /// Checksum of the unencrypted `body`. Without one, the writer computes it.
+    pub(crate) checksum: Option<BodyChecksum>,
     /// Set when this entry is refused. Later entries with the same flag are refused too, until `Log::resume`.
     pub(crate) refused: Option<Arc<AtomicBool>>,
     pub(crate) relaxed: bool,

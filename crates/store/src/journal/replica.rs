@@ -190,6 +190,7 @@ impl Writer {
             group: *group,
             index: state.index,
             body: EntryBody::Command(state.vote.clone()),
+            checksum: None,
             replica: Some(Arc::new(ReplicaFields {
                 term: state.term,
                 kind: ReplicaKind::HardState {

@@ -26,7 +26,7 @@ use super::replica::{HardStates, ReplicaFields};
 use super::reserve::Reserve;
 use super::space::FreeSpace;
 use super::witness::Witness;
-use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
+use super::{AppendError, BodyChecksum, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
 use crate::disk::direct::DirectWriter;
 use crate::disk::{is_full, is_transient};
@@ -36,7 +36,7 @@ use crate::seeded;
 /// Size from which a synced round always uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
 /// CPU time.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
-/// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
+/// A synced round of at least the file size divided by this is large: its bodies may be written without a copy.
 const LARGE_ROUND_DIVISOR: u64 = 128;
 /// Maximum growth step of a file while space is low, bytes.
 const LOW_SPACE_STEP_BYTES: u64 = 512 * 1024;
@@ -50,6 +50,7 @@ pub(super) struct Entry {
     pub(super) group: GroupId,
     pub(super) index: LogIndex,
     pub(super) body: EntryBody,
+    pub(super) checksum: Option<BodyChecksum>,
     /// Extra fields if the entry belongs to a replica's log.
     pub(super) replica: Option<Arc<ReplicaFields>>,
 }
@@ -255,7 +256,9 @@ impl Writer {
             lsn: self.next_lsn,
             synced: self.synced,
             released: &released_lsn,
-            large: size == Size::Large,
+            // A simulation must not depend on the machine's huge pages.
+            aligns_bodies: size == Size::Large
+                && (self.settings.is_stepped || self.direct_writer.is_zero_copy()),
         };
         let mut layout = Layout::new(&context, frames).map_err(io::Error::other)?;
         if size == Size::Small && current.should_pad(layout.total, command_bytes) {
@@ -523,7 +526,7 @@ impl Writer {
             return;
         }
         let frame = Frame::marker(self.next_lsn, self.synced);
-        let Some(header) = frame.encode(&current.seed, &[]) else {
+        let Some(header) = frame.encode(&current.seed, &[], None) else {
             return;
         };
         let written = current.append(&mut self.direct_writer, vec![&header], bytes, false);
@@ -616,6 +619,7 @@ mod tests {
                 group: GroupId(1),
                 index: LogIndex(n),
                 body: EntryBody::Messages(batch),
+                checksum: None,
                 refused: None,
                 relaxed,
                 replica: None,

@@ -174,6 +174,7 @@ impl Log {
             group: self.id,
             index: at.index,
             body,
+            checksum: None,
             refused: None,
             relaxed: false,
             replica: Some(Arc::new(ReplicaFields {

@@ -6,9 +6,9 @@ use crate::batch::{EntryBody, is_zero_copy};
 use crate::crypto::{AEAD_OVERHEAD, Sealer};
 use crate::disk::{DIRECT_BYTES, ZEROS, page_remainder};
 use crate::ids::{GroupId, Seq};
-use crate::journal::AppendError;
 use crate::journal::frame::{BODY_AT, Frame, Kind, Seed, stride};
 use crate::journal::writer::Entry;
+use crate::journal::{AppendError, BodyChecksum};
 
 /// Maximum padding between frames, bytes.
 pub(crate) const GAP_BYTES_MAX: usize = DIRECT_BYTES + BODY_AT;
@@ -24,8 +24,8 @@ pub(crate) struct FrameContext<'a> {
     pub(crate) synced: u64,
     /// Returns a replica's last released LSN.
     pub(crate) released: &'a dyn Fn(GroupId) -> u64,
-    /// Whether the round is large, so that frames are aligned for zero-copy direct I/O.
-    pub(crate) large: bool,
+    /// Whether large bodies are aligned for zero-copy direct I/O, which costs up to a page of padding for each.
+    pub(crate) aligns_bodies: bool,
 }
 
 /// The frames of a round.
@@ -66,7 +66,7 @@ impl Layout {
                 term = replica.term;
             }
             let plain = body_bytes(&entry.body);
-            if context.large && context.sealer.is_none() && is_zero_copy(plain) {
+            if context.aligns_bodies && context.sealer.is_none() && is_zero_copy(plain) {
                 // The body then has the same alignment in the file as in memory, and needs no copy.
                 out.fill_page(context)?;
             }
@@ -87,14 +87,20 @@ impl Layout {
                     .push((out.entries.len(), context.at + out.total, BODY_AT + body.len()));
             }
             out.body_offsets.push(context.at + out.total + BODY_AT as u64);
-            out.push(context, &frame, body)?;
+            out.push(context, &frame, body, entry.checksum)?;
             out.entries.push(frame);
         }
         Ok(out)
     }
 
-    fn push(&mut self, context: &FrameContext<'_>, frame: &Frame, body: Bytes) -> Result<(), AppendError> {
-        let header = frame.encode(context.seed, &body);
+    fn push(
+        &mut self,
+        context: &FrameContext<'_>,
+        frame: &Frame,
+        body: Bytes,
+        checksum: Option<BodyChecksum>,
+    ) -> Result<(), AppendError> {
+        let header = frame.encode(context.seed, &body, checksum);
         self.headers
             .push(header.ok_or_else(|| AppendError::Io("entry is too large".into()))?);
         self.total += stride(BODY_AT + body.len()) as u64;
@@ -111,7 +117,12 @@ impl Layout {
             rest => rest,
         };
         let marker = Frame::marker(self.next_lsn, context.synced);
-        self.push(context, &marker, Bytes::from_static(&ZEROS[..gap - BODY_AT]))
+        self.push(
+            context,
+            &marker,
+            Bytes::from_static(&ZEROS[..gap - BODY_AT]),
+            None,
+        )
     }
 
     /// Returns the slices to write, in order: headers, bodies and padding.
@@ -167,13 +178,16 @@ mod tests {
         EntryBody::Messages(builder.finish())
     }
 
-    fn frames(large: bool) -> Vec<(usize, Kind, u64)> {
+    fn frames(aligns_bodies: bool) -> Vec<(usize, Kind, u64)> {
         let mut builder = BatchBuilder::default();
         let entries: Vec<_> = (1..4)
-            .map(|n| Entry {
+            .map(|n| (n, batch(&mut builder, n)))
+            .map(|(n, body)| Entry {
                 group: GroupId(1),
                 index: LogIndex(n),
-                body: batch(&mut builder, n),
+                // Frames must verify with and without one.
+                checksum: BodyChecksum::if_large(&body).filter(|_| n > 1),
+                body,
                 replica: None,
             })
             .collect();
@@ -185,7 +199,7 @@ mod tests {
             lsn: 10,
             synced: 9,
             released: &|_| 0,
-            large,
+            aligns_bodies,
         };
         let layout = Layout::new(&context, &entries).unwrap();
         let bytes = layout.parts().concat();
@@ -237,7 +251,7 @@ mod tests {
                 lsn: 2,
                 synced: 1,
                 released: &|_| 0,
-                large: true,
+                aligns_bodies: true,
             };
             let mut layout = Layout::default();
             layout.fill_page(&context).unwrap();

@@ -31,7 +31,7 @@ pub(crate) enum Size {
     Small,
     /// Written with direct I/O.
     Medium,
-    /// Written with direct I/O, with large bodies aligned so that they need no copy.
+    /// Written with direct I/O, with large bodies aligned where that saves their copy.
     Large,
 }
 
@@ -68,6 +68,7 @@ impl Round {
                 group: item.group,
                 index: item.index,
                 body: item.body,
+                checksum: item.checksum,
                 replica: item.replica,
             });
         }
@@ -109,6 +110,7 @@ impl Round {
                     group: frame.group,
                     index: frame.index,
                     body: frame.body,
+                    checksum: frame.checksum,
                     replica: frame.replica,
                     refused: None,
                     relaxed: false,

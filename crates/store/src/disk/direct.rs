@@ -7,13 +7,17 @@ use std::io::{self, IoSlice};
 use super::staging::{HugePages, Staging};
 use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_remainder};
 
+/// Whether writing in place is faster than copying on this machine. It is not if only the copy gets a huge page.
+pub(super) fn is_zero_copy_faster() -> bool {
+    HugePages::of_system() != HugePages::OnRequest
+}
+
 /// Writes slices with direct I/O through an aligned buffer, which is allocated on first use.
 #[derive(Debug)]
 pub(crate) struct DirectWriter {
     buffer: Option<Staging>,
     bytes: usize,
-    /// Whether long aligned slices are written in place. Copying is faster when only the buffer is backed by a huge
-    /// page.
+    /// Whether long aligned slices are written in place.
     zero_copy: bool,
 }
 
@@ -27,13 +31,8 @@ impl DirectWriter {
         Self {
             buffer: None,
             bytes,
-            zero_copy: HugePages::of_system() != HugePages::OnRequest,
+            zero_copy: is_zero_copy_faster(),
         }
-    }
-
-    /// Whether aligning long slices saves their copy.
-    pub(crate) const fn is_zero_copy(&self) -> bool {
-        self.zero_copy
     }
 
     /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache. No write

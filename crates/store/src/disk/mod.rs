@@ -145,6 +145,12 @@ pub trait DiskFile: Send + Sync + Debug {
         Ok(false)
     }
 
+    /// Whether long aligned slices are written in place, so that aligning them is worth some padding.
+    #[doc(hidden)]
+    fn prefers_zero_copy(&self) -> bool {
+        true
+    }
+
     /// Starts writing the buffered bytes in `range` to the device, without waiting. This is only a hint: durability and
     /// errors are still left to [`Self::sync_data`].
     fn start_writeback(&self, _range: Range<u64>) {}

@@ -169,6 +169,10 @@ fn write_all(
 }
 
 impl DiskFile for OsFile {
+    fn prefers_zero_copy(&self) -> bool {
+        super::direct::is_zero_copy_faster()
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

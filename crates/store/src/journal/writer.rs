@@ -256,9 +256,7 @@ impl Writer {
             lsn: self.next_lsn,
             synced: self.synced,
             released: &released_lsn,
-            // A simulation must not depend on the machine's huge pages.
-            aligns_bodies: size == Size::Large
-                && (self.settings.is_stepped || self.direct_writer.is_zero_copy()),
+            aligns_bodies: size == Size::Large && current.file.prefers_zero_copy(),
         };
         let mut layout = Layout::new(&context, frames).map_err(io::Error::other)?;
         if size == Size::Small && current.should_pad(layout.total, command_bytes) {

@@ -49,7 +49,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     pub fn ready_voters(&self) -> BTreeSet<ServerId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = &metrics.membership_config;
-        // The old voters of a joint membership may have no quorum without the leader.
+        // During joint consensus an election also needs a quorum of the old voters, which may require the leader.
         let [voters] = membership.membership().get_joint_config().as_slice() else {
             return BTreeSet::new();
         };

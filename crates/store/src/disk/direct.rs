@@ -7,7 +7,8 @@ use std::io::{self, IoSlice};
 use super::staging::{HugePages, Staging};
 use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_remainder};
 
-/// Whether writing in place is faster than copying on this machine. It is not if only the copy gets a huge page.
+/// Whether zero-copy writes are faster on this machine. With transparent huge pages set to `madvise` they are not, since
+/// only the staging buffer is backed by a huge page.
 pub(super) fn is_zero_copy_faster() -> bool {
     HugePages::of_system() != HugePages::OnRequest
 }

@@ -17,7 +17,7 @@ pub(crate) struct BodyChecksum {
 }
 
 impl BodyChecksum {
-    /// Returns `None` for a body so small that the appending thread may commit it itself.
+    /// Returns `None` for a body small enough for an inline commit, which runs on the appending thread anyway.
     pub(crate) fn if_large(body: &EntryBody) -> Option<Self> {
         let body = body_bytes(body);
         (body.len() > inline_commit::BYTES_MAX).then(|| Self::new(body))

@@ -46,7 +46,7 @@ fn a_recovering_voter_is_not_ready_although_it_has_all_entries() {
             world.disk(2).erase(true);
             world.start(2).await;
             world.publish_until_committed(b"alone").await;
-            // The new member catches up and becomes a voter between two checks of its recovery.
+            // With fast disks, member 2 becomes a voter before its next poll ends its recovery.
             ALL.into_iter()
                 .for_each(|id| world.disk(id).set_latency(Some(ms(1))));
             let member = world.member(1).unwrap();

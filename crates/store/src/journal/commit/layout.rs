@@ -185,7 +185,7 @@ mod tests {
             .map(|(n, body)| Entry {
                 group: GroupId(1),
                 index: LogIndex(n),
-                // Frames must verify with and without one.
+                // Frames must verify with and without a precomputed checksum.
                 checksum: BodyChecksum::if_large(&body).filter(|_| n > 1),
                 body,
                 replica: None,

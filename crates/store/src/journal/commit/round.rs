@@ -31,7 +31,7 @@ pub(crate) enum Size {
     Small,
     /// Written with direct I/O.
     Medium,
-    /// Written with direct I/O, with large bodies aligned where that saves their copy.
+    /// Written with direct I/O. Large bodies are page-aligned if the file prefers zero-copy writes.
     Large,
 }
 

@@ -7,10 +7,8 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::leadership::elections::HEARTBEAT_INTERVAL;
 use super::{ElectionAction, Member, ServerId};
-
-/// Minimum time between two heartbeats that ask recovering peers for their state.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The peers whose last response said that they are recovering, and so do not vote.
 #[derive(Debug, Default)]
@@ -32,7 +30,7 @@ impl RecoveringPeers {
     fn take_probe(&mut self, now: Duration) -> bool {
         let is_due = now >= self.next_probe_at;
         if is_due {
-            self.next_probe_at = now + PROBE_INTERVAL;
+            self.next_probe_at = now + HEARTBEAT_INTERVAL;
         }
         is_due
     }

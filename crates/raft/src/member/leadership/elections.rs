@@ -28,7 +28,7 @@ use crate::member::log::body::ServerId;
 use crate::member::settings::LEASE;
 
 /// Heartbeat interval of an active group.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+pub(in crate::member) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Default and minimum election timeout. Also the heartbeat interval of an idle group that is not fully replicated.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without progress after which a group is idle. All members know the commit index by then.

@@ -185,6 +185,7 @@ impl Server {
         } else if subject.starts_with("$JS.API.") {
             client.send(reply, "", API_RESPONSE)?;
         } else if payload.len() >= bulk::PAYLOAD_BYTES_MIN
+            && !reply.is_empty()
             && self.follower.is_none()
             && self.consumer.is_none()
         {

@@ -112,7 +112,8 @@ impl OpenReplica {
             && !stream.has_gap.load(Ordering::Relaxed)
             && stream.state.lock().lost.is_none()
             && stream.needed_snapshot().is_none()
-            && !stream.is_recovering()
+            // A suspended replica has no member, and may still be recovering.
+            && stream.member().is_some_and(|member| !member.is_recovering())
     }
 
     /// Whether the replica's state differs from that of the majority.

@@ -2,7 +2,10 @@
 //! are already aligned are written in place. For a large message, allocating page cache would cost more than all the
 //! rest of its path.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+
+use bytes::Bytes;
 
 use super::staging::{HugePages, Staging};
 use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_remainder};
@@ -18,8 +21,8 @@ pub(super) fn is_zero_copy_faster() -> bool {
 pub(crate) struct DirectWriter {
     buffer: Option<Staging>,
     bytes: usize,
-    /// Whether long aligned slices are written in place.
-    zero_copy: bool,
+    /// Slices that are already in the buffer, by ascending offset. Holding them keeps their addresses unique.
+    staged: VecDeque<(usize, Bytes)>,
 }
 
 impl DirectWriter {
@@ -32,8 +35,33 @@ impl DirectWriter {
         Self {
             buffer: None,
             bytes,
-            zero_copy: is_zero_copy_faster(),
+            staged: VecDeque::new(),
         }
+    }
+
+    pub(crate) const fn capacity(&self) -> usize {
+        self.bytes
+    }
+
+    /// Copies `slice` to `offset` of the buffer ahead of the next write, which skips the copy if it needs the same slice
+    /// there. Does nothing unless the slice fits after those already staged.
+    pub(crate) fn stage(&mut self, offset: usize, slice: &Bytes) {
+        let free_at = self.staged.back().map_or(0, |(at, last)| at + last.len());
+        if offset >= free_at
+            && let Ok(buffer) = allocated(&mut self.buffer, self.bytes)
+            && let Some(place) = buffer.get_mut(offset..offset + slice.len())
+        {
+            place.copy_from_slice(slice);
+            self.staged.push_back((offset, slice.clone()));
+        }
+    }
+
+    pub(crate) fn staged_offsets(&self) -> impl Iterator<Item = usize> {
+        self.staged.iter().map(|(offset, _)| *offset)
+    }
+
+    pub(crate) fn clear_staged(&mut self) {
+        self.staged.clear();
     }
 
     /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache. No write
@@ -49,26 +77,31 @@ impl DirectWriter {
         write_bytes_max: usize,
     ) -> io::Result<()> {
         let write_bytes = write_bytes_max.min(self.bytes).next_multiple_of(DIRECT_BYTES);
-        let buffer = match &mut self.buffer {
-            Some(buffer) => buffer,
-            none => none.insert(Staging::new(self.bytes)?),
-        };
+        let zero_copy = file.prefers_zero_copy();
         let mut write = PendingWrite {
             file,
-            buffer: &mut buffer.bytes()[..write_bytes],
+            buffer: &mut allocated(&mut self.buffer, self.bytes)?[..write_bytes],
+            staged: &mut self.staged,
             copied: 0,
             parts: Vec::new(),
             at,
             len: 0,
         };
         for slice in slices {
-            if self.zero_copy {
+            if zero_copy {
                 write.push(slice)?;
             } else {
                 write.push_copy(slice)?;
             }
         }
         write.flush()
+    }
+}
+
+fn allocated(buffer: &mut Option<Staging>, bytes: usize) -> io::Result<&mut [u8]> {
+    match buffer {
+        Some(buffer) => Ok(buffer.bytes()),
+        none => Ok(none.insert(Staging::new(bytes)?).bytes()),
     }
 }
 
@@ -84,6 +117,7 @@ enum Span<'s> {
 struct PendingWrite<'a, 's> {
     file: &'a dyn DiskFile,
     buffer: &'a mut [u8],
+    staged: &'a mut VecDeque<(usize, Bytes)>,
     /// Bytes of the buffer in use.
     copied: usize,
     parts: Vec<Span<'s>>,
@@ -117,7 +151,9 @@ impl<'s> PendingWrite<'_, 's> {
     fn push_copy(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(bytes.len().min(self.remaining()));
-            self.buffer[self.copied..self.copied + now.len()].copy_from_slice(now);
+            if !self.is_staged(now) {
+                self.buffer[self.copied..self.copied + now.len()].copy_from_slice(now);
+            }
             self.copied += now.len();
             match self.parts.last_mut() {
                 Some(Span::Copied(len)) => *len += now.len(),
@@ -127,6 +163,16 @@ impl<'s> PendingWrite<'_, 's> {
             bytes = later;
         }
         Ok(())
+    }
+
+    /// Whether `bytes` are already at the end of the used part of the buffer. Nothing has overwritten a slice there, since
+    /// the buffer fills from its start.
+    fn is_staged(&mut self, bytes: &[u8]) -> bool {
+        while self.staged.front().is_some_and(|(at, _)| *at < self.copied) {
+            self.staged.pop_front();
+        }
+        let next = self.staged.front();
+        next.is_some_and(|(at, slice)| *at == self.copied && std::ptr::eq(slice.as_ref(), bytes))
     }
 
     fn push_borrowed(&mut self, mut pages: &'s [u8]) -> io::Result<()> {
@@ -150,6 +196,7 @@ impl<'s> PendingWrite<'_, 's> {
 
     /// Writes the chunk: aligned full pages with direct I/O, the rest through the page cache.
     fn flush(&mut self) -> io::Result<()> {
+        self.staged.clear();
         let len = std::mem::take(&mut self.len);
         let at = self.at;
         self.at += len as u64;
@@ -185,9 +232,86 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::disk::sim::SimDisk;
     use crate::disk::{Disk as _, OsDisk, read_open};
 
     const WRITE_BYTES: usize = 128 * 1024;
+
+    /// A real file, and whether it prefers zero-copy writes.
+    #[derive(Debug)]
+    struct Preferring(std::sync::Arc<dyn DiskFile>, bool);
+
+    impl DiskFile for Preferring {
+        fn prefers_zero_copy(&self) -> bool {
+            self.1
+        }
+
+        fn len(&self) -> io::Result<u64> {
+            self.0.len()
+        }
+
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+            self.0.read_at(buffer, offset)
+        }
+
+        fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+            self.0.write_at(slices, offset)
+        }
+
+        fn write_direct(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<bool> {
+            self.0.write_direct(slices, offset)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            self.0.sync_data()
+        }
+
+        fn reserve(&self, len: u64) -> io::Result<()> {
+            self.0.reserve(len)
+        }
+
+        fn map(&self, len: usize) -> io::Result<Bytes> {
+            self.0.map(len)
+        }
+    }
+
+    fn write_and_read(writer: &mut DirectWriter, at: usize, slices: &[Bytes]) -> Vec<u8> {
+        let disk = SimDisk::with_zero_copy(false);
+        disk.create_dir_all("/s".as_ref()).unwrap();
+        let file = disk.open("/s/file".as_ref()).unwrap();
+        let slices = slices.iter().map(Bytes::as_ref);
+        writer
+            .write(file.as_ref(), at as u64, slices, usize::MAX)
+            .unwrap();
+        read_open(file.as_ref()).unwrap().split_off(at)
+    }
+
+    #[test]
+    fn a_staged_slice_is_not_copied_again() {
+        let (mut writer, slices) = (DirectWriter::new(WRITE_BYTES), ["head ".into(), "body".into()]);
+        writer.stage(5, &slices[1]);
+        writer.buffer.as_mut().unwrap().bytes()[5] = b'B';
+        assert_eq!(write_and_read(&mut writer, 0, &slices), b"head Body");
+        assert_eq!(write_and_read(&mut writer, 0, &slices), b"head body");
+    }
+
+    proptest! {
+        /// Sizes and offsets are coarse, so that right, wrong and overlapping predictions are all frequent.
+        #[test]
+        fn no_staging_changes_what_is_written(
+            at in 0usize..2,
+            sizes in prop::collection::vec(1usize..3, 6),
+            staged in prop::collection::vec((0usize..5, 0usize..6), 0..6),
+        ) {
+            const UNIT: usize = DIRECT_BYTES / 4;
+            let slices: Vec<Bytes> = (1..).zip(sizes).map(|(n, size)| vec![n; size * UNIT].into()).collect();
+            let mut writer = DirectWriter::new(DIRECT_BYTES);
+            for (offset, n) in staged {
+                writer.stage(offset * UNIT, &slices[n]);
+            }
+            prop_assert!(write_and_read(&mut writer, at * UNIT, &slices) == slices.concat());
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
@@ -204,7 +328,7 @@ mod tests {
             ), 1..8),
         ) {
             let folder = tempfile::tempdir().unwrap();
-            let file = OsDisk.open(&folder.path().join("file")).unwrap();
+            let file = Preferring(OsDisk.open(&folder.path().join("file")).unwrap(), zero_copy);
             let mut at = begin;
             let mut memory = Vec::new();
             for (n, (len, address, follows)) in (1u8..).zip(slices) {
@@ -216,9 +340,8 @@ mod tests {
                 at += len as u64;
             }
             let slices: Vec<&[u8]> = memory.iter().map(|(buffer, start, len)| &buffer[*start..start + len]).collect();
-            let mut writer = DirectWriter { zero_copy, ..DirectWriter::new(WRITE_BYTES) };
-            writer.write(file.as_ref(), begin, slices.iter().copied(), usize::MAX).unwrap();
-            let mut content = read_open(file.as_ref()).unwrap();
+            DirectWriter::new(WRITE_BYTES).write(&file, begin, slices.iter().copied(), usize::MAX).unwrap();
+            let mut content = read_open(&file).unwrap();
             let written = content.split_off(usize::try_from(begin).unwrap().min(content.len()));
             prop_assert!(written == slices.concat(), "what was written reads back");
         }

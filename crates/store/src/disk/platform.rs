@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use memmap2::MmapMut;
 use rustix::mm::Advice;
@@ -61,6 +62,11 @@ pub(crate) trait Platform: Sync {
 
     /// Asks the scheduler to run the calling thread soon after it wakes, without giving it more CPU time.
     fn prefer_short_waits(&self) {}
+
+    /// Total time that the calling thread has been runnable but waiting for a CPU, if the system reports it.
+    fn cpu_wait(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// Returns the calls of this system.
@@ -106,7 +112,7 @@ mod linux {
     use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
     use rustix::io::Errno;
 
-    use super::{Advice, File, HugePages, LazyLock, MAPPINGS_MAX, MmapMut, Platform, Range, io};
+    use super::{Advice, Duration, File, HugePages, LazyLock, MAPPINGS_MAX, MmapMut, Platform, Range, io};
     use crate::disk::DIRECT_BYTES;
 
     /// The shortest time slice that the kernel grants.
@@ -166,6 +172,11 @@ mod linux {
 
         fn request_huge_pages(&self, map: &MmapMut, range: Range<usize>) {
             let _best_effort = map.advise_range(memmap2::Advice::HugePage, range.start, range.len());
+        }
+
+        fn cpu_wait(&self) -> Option<Duration> {
+            let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+            Some(Duration::from_nanos(text.split(' ').nth(1)?.parse().ok()?))
         }
 
         /// A sync wakes its thread twice, and on busy cores that thread waits for other threads' time slices. Since

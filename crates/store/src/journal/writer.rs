@@ -14,6 +14,7 @@ use super::commit::linking::{bulk_bytes, continues};
 use super::commit::pacing::Pacer;
 use super::commit::retry::Backoff;
 use super::commit::round::{Round, Size, is_command};
+use super::commit::spacing::Spacing;
 use super::commit::tail::{TailPage, direct_write_bytes};
 use super::current::CurrentFile;
 use super::erase::Erasure;
@@ -65,7 +66,8 @@ pub(super) struct Writer {
     pub(super) sync_latency: SyncLatency,
     pub(super) commit_delay: CommitDelay,
     pub(super) pacer: Pacer,
-    direct_writer: DirectWriter,
+    pub(super) spacing: Spacing,
+    pub(super) direct_writer: DirectWriter,
     pub(super) current: Option<CurrentFile>,
     pub(super) next_lsn: u64,
     /// LSN of the last valid frame written.
@@ -126,6 +128,7 @@ impl Writer {
             sync_latency: SyncLatency::default(),
             commit_delay: CommitDelay::default(),
             pacer: Pacer::default(),
+            spacing: Spacing::default(),
             direct_writer: DirectWriter::new(direct_write_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -173,6 +176,8 @@ impl Writer {
         }
         if must_sync && outcome.is_ok() {
             self.pacer.on_sync(began, Instant::now(), round.sync_waiters);
+            self.spacing
+                .on_sync(began, round.frames.iter().map(|entry| entry.group));
             self.plan_commit_delay(&round);
         }
         round.complete(&outcome);
@@ -221,7 +226,7 @@ impl Writer {
         self.zero_failed_write()?;
         let size = match total as u64 {
             _ if !must_sync => Size::Unsynced,
-            total if total >= self.settings.file_bytes / LARGE_ROUND_DIVISOR => Size::Large,
+            total if self.is_large(total) => Size::Large,
             MEDIUM_BYTES_MIN.. => Size::Medium,
             _ => Size::Small,
         };
@@ -236,6 +241,17 @@ impl Writer {
             self.shared.full.store(false, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    const fn is_large(&self, round_bytes: u64) -> bool {
+        round_bytes >= self.settings.file_bytes / LARGE_ROUND_DIVISOR
+    }
+
+    /// The file offset of the next round, if it is large and its bodies are copied unchanged to the staging buffer.
+    pub(super) fn copied_round_at(&self, round_bytes: u64) -> Option<u64> {
+        let current = self.current.as_ref().filter(|_| self.is_large(round_bytes))?;
+        let is_copied = current.sealer.is_none() && !current.file.prefers_zero_copy();
+        (is_copied && self.settings.sync == SyncMode::Always).then_some(current.at)
     }
 
     /// Appends `frames` to the current file.
@@ -376,6 +392,7 @@ impl Writer {
     fn roll(&mut self, owner: Option<Owner>) -> Result<(), AppendError> {
         // The old file must be durable before anything in the new one is.
         if let Some(current) = &self.current
+            && self.has_unsynced_frames()
             && let Err(error) = current.file.sync_data()
         {
             // This also starts a new file.
@@ -501,12 +518,16 @@ impl Writer {
         self.commit_hard_states();
     }
 
+    const fn has_unsynced_frames(&self) -> bool {
+        self.synced + 1 < self.next_lsn
+    }
+
     pub(super) fn sync_now(&mut self) {
         // A failure poisons the journal, and the next append reports it.
         if self.shared.poison().is_none() {
             if self.needs_rewrite {
                 let _still_full = self.rewrite_unsynced(&[]);
-            } else if self.synced + 1 < self.next_lsn {
+            } else if self.has_unsynced_frames() {
                 let _poisoned = self.sync(&[]);
             }
         }

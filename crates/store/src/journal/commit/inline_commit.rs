@@ -120,7 +120,7 @@ impl InlineWriter {
         }
         queue.inline.is_accepted = false;
         queue.inline.rounds += 1;
-        let pending = queue.take_pending();
+        let pending = queue.take_pending(&mut writer);
         drop(queue);
         IS_WRITING.set(true);
         writer.write_entries(pending);
@@ -180,6 +180,7 @@ impl Writer {
             && !self.is_sync_due();
         self.sync_latency.if_slow().is_none()
             && !self.pacer.is_pacing()
+            && !self.spacing.is_active()
             && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()
             && !self.hard_states.needs_release

@@ -1,14 +1,15 @@
 //! Main loop of the journal thread. Simulations have no thread and run it step by step.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::commit_delay::CommitDelay;
 use super::layout::body_bytes;
-use super::pacing::{self, Pacer};
 use super::round::Round;
+use super::{pacing, spacing};
+use crate::disk::platform;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
 use crate::journal::frame::BODY_AT;
@@ -43,9 +44,9 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    fn take(queue: &mut Queue) -> Self {
+    fn take(queue: &mut Queue, writer: &mut Writer) -> Self {
         Self {
-            pending: queue.take_pending(),
+            pending: queue.take_pending(writer),
             released: std::mem::take(&mut queue.released),
             erasures: std::mem::take(&mut queue.erasures),
             flush: std::mem::take(&mut queue.flush),
@@ -53,6 +54,12 @@ impl Work {
             stop: queue.stop,
         }
     }
+}
+
+/// A round waits for this many messages and commands, or until the deadline.
+struct RoundDelay {
+    waiters: u64,
+    deadline: Instant,
 }
 
 impl Writer {
@@ -66,13 +73,14 @@ impl Writer {
             if !writer.process(work) {
                 return;
             }
+            writer.spacing.adjust(Instant::now(), || platform().cpu_wait());
             has_waited = has_entries && Self::allow_inline_commits(&mut writer);
         }
     }
 
     /// Processes queued work without waiting for more.
     pub(crate) fn step(&mut self) {
-        let work = Work::take(&mut self.shared.queue.lock());
+        let work = Work::take(&mut Arc::clone(&self.shared).queue.lock(), self);
         let _is_running = self.process(work);
     }
 
@@ -111,6 +119,8 @@ impl Writer {
             *self.shared.writing_since.lock() = None;
             pending = rest;
         }
+        // Bodies stay staged if their round was refused, or written through the page cache.
+        self.direct_writer.clear_staged();
     }
 
     /// Sets the commit delay of the next group commit. Must run after `round` is synced and before it is acknowledged, so
@@ -152,14 +162,32 @@ impl Writer {
         }
     }
 
+    /// What the queued round waits for; `None` to start it now.
+    fn round_delay(&mut self, queue: &Queue) -> Option<RoundDelay> {
+        let now = Instant::now();
+        let delay = |waiters, deadline| RoundDelay { waiters, deadline };
+        if let Some(target) = self.commit_delay.wait_for(now, queue.waiters) {
+            return Some(delay(target.waiters, target.deadline));
+        }
+        if queue.bytes > DELAYED_BYTES_MAX {
+            return None;
+        }
+        if let Some(deadline) = self.pacer.wait_until(now, queue.waiters) {
+            return Some(delay(pacing::WAITERS_MAX, deadline));
+        }
+        let deadline = self.spacing.wait_until(now, queue.waiters)?;
+        Some(delay(spacing::WAITERS_MAX, deadline))
+    }
+
     /// Waits for work. When idle, first writes a marker with the durable LSN.
     fn wait(&mut self, has_waited: bool) -> Work {
         let mut may_linger = !has_waited && self.is_tail_uncached();
-        let mut queue = self.shared.queue.lock();
+        let shared = Arc::clone(&self.shared);
+        let mut queue = shared.queue.lock();
         loop {
             if queue.waiters > 0
                 && !queue.has_maintenance()
-                && let Some((waiters, deadline)) = round_start(&mut self.commit_delay, &self.pacer, &queue)
+                && let Some(RoundDelay { waiters, deadline }) = self.round_delay(&queue)
             {
                 queue.awaited = waiters;
                 let _timed_out = self.shared.wake.wait_until(&mut queue, deadline);
@@ -167,7 +195,7 @@ impl Writer {
                 continue;
             }
             if !queue.is_idle() {
-                return Work::take(&mut queue);
+                return Work::take(&mut queue, self);
             }
             if self.marked < self.synced {
                 if std::mem::take(&mut may_linger) {
@@ -176,12 +204,12 @@ impl Writer {
                 }
                 drop(queue);
                 self.write_marker();
-                queue = self.shared.queue.lock();
+                queue = shared.queue.lock();
                 continue;
             }
             if !self.deferred.is_empty() {
                 let _woken = self.shared.wake.wait_for(&mut queue, DEFERRED_RETRY_DELAY);
-                return Work::take(&mut queue);
+                return Work::take(&mut queue, self);
             }
             let is_full = self.shared.full.load(Ordering::Relaxed);
             self.space_poll_at = is_full.then(|| {
@@ -204,7 +232,7 @@ impl Writer {
                     self.poll_free_space();
                 }
                 self.update_witness(false);
-                queue = self.shared.queue.lock();
+                queue = shared.queue.lock();
             }
         }
     }
@@ -239,16 +267,6 @@ impl Writer {
             Vec::new()
         };
     }
-}
-
-/// Returns `None` to commit now. Otherwise the commit waits for this many waiters, or until the deadline.
-fn round_start(commit_delay: &mut CommitDelay, pacer: &Pacer, queue: &Queue) -> Option<(u64, Instant)> {
-    let now = Instant::now();
-    if let Some(target) = commit_delay.wait_for(now, queue.waiters) {
-        return Some((target.waiters, target.deadline));
-    }
-    let deadline = pacer.wait_until(now, queue.waiters)?;
-    (queue.bytes <= DELAYED_BYTES_MAX).then_some((pacing::WAITERS_MAX, deadline))
 }
 
 /// Leaves the entries of one round in `pending`, and returns the rest.

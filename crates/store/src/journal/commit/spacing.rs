@@ -1,0 +1,228 @@
+//! Round spacing: fewer and larger rounds while many groups write and CPUs are scarce.
+//!
+//! A fast disk would sync every few entries, and each sync costs several thread switches. When threads queue for a CPU,
+//! saving those commits entries sooner than starting each round at once. So spacing needs a journal thread that waits
+//! for a CPU, and it is suspended if the rate of entries drops.
+
+use std::time::{Duration, Instant};
+
+use crate::ids::GroupId;
+
+/// Time over which the load is measured.
+const WINDOW: Duration = Duration::from_millis(50);
+/// Wait for a CPU per round from which CPUs count as scarce. Waking an idle one takes less.
+const CPU_WAIT_MIN: Duration = Duration::from_micros(100);
+/// Rounds start this many times that wait apart.
+const CPU_WAIT_FACTOR: u32 = 12;
+/// Minimum number of rounds for each entry of the busiest group, whose publisher may wait for every one.
+const ROUNDS_PER_ENTRY_MIN: u32 = 2;
+/// Minimum number of entries in an average round. Fewer may be all that waiting publishers can send.
+const ENTRIES_PER_ROUND_MIN: u32 = 4;
+/// A shorter interval saves less than its timer costs.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+const INTERVAL_MAX: Duration = Duration::from_millis(3);
+/// Number of messages and commands at which a spaced round starts at once.
+pub(crate) const WAITERS_MAX: u64 = 32;
+/// Share of the unspaced rate that spacing must keep. The rate of one window is only a rough estimate.
+const RATE_SHARE_MIN: f64 = 0.85;
+/// How far the entries may fall behind that share, as they do in a stall.
+const LAG_MAX: Duration = Duration::from_millis(15);
+/// Time until the unspaced rate is measured again, and the length of a suspension.
+const PERIOD: Duration = Duration::from_secs(2);
+/// Number of entry counters. Groups that share one seem busier, which only shortens the interval.
+const COUNTERS: usize = 256;
+
+/// The synced rounds of one [`WINDOW`].
+#[derive(Debug)]
+struct Window {
+    since: Instant,
+    rounds: u32,
+    entries_by_group: [u32; COUNTERS],
+}
+
+impl Window {
+    const fn new(since: Instant) -> Self {
+        Self {
+            since,
+            rounds: 0,
+            entries_by_group: [0; COUNTERS],
+        }
+    }
+
+    fn entries(&self) -> u32 {
+        self.entries_by_group.iter().sum()
+    }
+
+    /// The longest interval that this load tolerates; `None` if spacing cannot help it.
+    fn interval_max(&self, now: Instant) -> Option<Duration> {
+        let busiest = *self.entries_by_group.iter().max()?;
+        let limit = (now - self.since).checked_div(busiest * ROUNDS_PER_ENTRY_MIN)?;
+        let is_concurrent = self.entries() >= self.rounds * ENTRIES_PER_ROUND_MIN;
+        (is_concurrent && limit >= INTERVAL_MIN).then(|| limit.min(INTERVAL_MAX))
+    }
+}
+
+/// Consecutive windows with spacing.
+#[derive(Debug)]
+struct Active {
+    since: Instant,
+    interval: Duration,
+    entries: u32,
+    /// Spacing is suspended below this rate, in entries per second.
+    rate_min: f64,
+}
+
+impl Active {
+    fn is_too_slow(&self, now: Instant) -> bool {
+        f64::from(self.entries) < self.rate_min * (now - self.since).saturating_sub(LAG_MAX).as_secs_f64()
+    }
+}
+
+/// Decides how far apart rounds start.
+#[derive(Debug, Default)]
+pub(crate) struct Spacing {
+    window: Option<Window>,
+    /// The thread's total wait for a CPU at the start of the window. Only read under a load that may be spaced.
+    cpu_wait: Option<Duration>,
+    active: Option<Active>,
+    suspended_until: Option<Instant>,
+    next_round: Option<Instant>,
+}
+
+impl Spacing {
+    /// Records a synced round that `began` with one entry for each of `groups`.
+    pub(crate) fn on_sync(&mut self, began: Instant, groups: impl Iterator<Item = GroupId>) {
+        // After a pause, or inline commits only, the measurements no longer apply.
+        if self
+            .window
+            .take_if(|window| began > window.since + 2 * WINDOW)
+            .is_some()
+        {
+            (self.cpu_wait, self.active) = (None, None);
+        }
+        let window = self.window.get_or_insert_with(|| Window::new(began));
+        window.rounds += 1;
+        for group in groups {
+            window.entries_by_group[group.0 as usize % COUNTERS] += 1;
+        }
+        self.next_round = self.active.as_ref().map(|active| began + active.interval);
+    }
+
+    /// Sets the interval if a window has ended. `cpu_wait` returns the journal thread's total wait for a CPU.
+    pub(crate) fn adjust(&mut self, now: Instant, cpu_wait: impl FnOnce() -> Option<Duration>) {
+        let Some(window) = self.window.take_if(|window| now >= window.since + WINDOW) else {
+            return;
+        };
+        self.window = Some(Window::new(now));
+        let wanted = self.wanted_interval(&window, now, cpu_wait);
+        let Some(mut active) = self.active.take() else {
+            let rate = f64::from(window.entries()) / (now - window.since).as_secs_f64();
+            self.active = wanted.map(|interval| Active {
+                since: now,
+                interval,
+                entries: 0,
+                rate_min: RATE_SHARE_MIN * rate,
+            });
+            return;
+        };
+        active.entries += window.entries();
+        if active.is_too_slow(now) {
+            self.suspended_until = Some(now + PERIOD);
+        } else if now < active.since + PERIOD {
+            self.active = wanted.map(|interval| Active { interval, ..active });
+        }
+    }
+
+    fn wanted_interval(
+        &mut self,
+        window: &Window,
+        now: Instant,
+        cpu_wait: impl FnOnce() -> Option<Duration>,
+    ) -> Option<Duration> {
+        let before = self.cpu_wait.take();
+        if self.suspended_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        let limit = window.interval_max(now)?;
+        self.cpu_wait = cpu_wait();
+        let per_round = self.cpu_wait?.saturating_sub(before?) / window.rounds;
+        (per_round >= CPU_WAIT_MIN).then(|| limit.min(per_round * CPU_WAIT_FACTOR))
+    }
+
+    pub(crate) const fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
+    /// Returns until when a round of `queued` messages and commands waits, or `None` to start it.
+    pub(crate) fn wait_until(&self, now: Instant, queued: u64) -> Option<Instant> {
+        self.next_round.filter(|next| now < *next && queued < WAITERS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROUND: Duration = Duration::from_millis(1);
+    const RUN: Duration = Duration::from_secs(20);
+    const UNSPACED_ROUNDS: u32 = 20_000;
+    const SCARCE: Option<Duration> = Some(Duration::from_micros(400));
+
+    /// Commits for [`RUN`], and returns the number of rounds. Each waits `cpu_wait` for a CPU. `groups` gets the time
+    /// and the number of committed entries, and returns the groups of a round's entries.
+    fn rounds(cpu_wait: Option<Duration>, groups: impl Fn(Duration, u32) -> Vec<u32>) -> u32 {
+        let (start, mut spacing) = (Instant::now(), Spacing::default());
+        let (mut now, mut rounds, mut entries) = (start, 0, 0);
+        while now < start + RUN {
+            now = spacing.wait_until(now, 1).unwrap_or(now);
+            let round = groups(now - start, entries);
+            (rounds, entries) = (rounds + 1, entries + u32::try_from(round.len()).unwrap());
+            spacing.on_sync(now, round.into_iter().map(GroupId));
+            now += ROUND;
+            spacing.adjust(now, || cpu_wait.map(|wait| wait * rounds));
+        }
+        rounds
+    }
+
+    /// 5,000 entries a second to 64 groups, whenever they commit.
+    fn steady(time: Duration, committed: u32) -> Vec<u32> {
+        let due = u32::try_from(time.as_micros() / 200).unwrap();
+        (committed..due).map(|n| n % 64).collect()
+    }
+
+    #[test]
+    fn many_groups_share_rounds_while_cpus_are_scarce() {
+        let rounds = rounds(SCARCE, steady);
+        assert!(
+            (UNSPACED_ROUNDS / 3..UNSPACED_ROUNDS * 2 / 5).contains(&rounds),
+            "{rounds}"
+        );
+    }
+
+    #[test]
+    fn no_round_waits_unless_cpus_are_known_to_be_scarce() {
+        for cpu_wait in [None, Some(Duration::from_micros(60))] {
+            assert_eq!(rounds(cpu_wait, steady), UNSPACED_ROUNDS);
+        }
+    }
+
+    #[test]
+    fn a_group_that_writes_in_every_round_ends_the_spacing() {
+        let joins_later = |time, committed| {
+            let mut groups = steady(time, committed);
+            groups.extend((time > 4 * WINDOW).then_some(64));
+            groups
+        };
+        assert!(rounds(SCARCE, joins_later) > UNSPACED_ROUNDS / 100 * 99);
+    }
+
+    #[test]
+    fn publishers_that_move_between_groups_keep_their_rate() {
+        for publishers in [1, 3, 4, 16] {
+            let groups = |_, committed: u32| (committed..committed + publishers).map(|n| n % 200).collect();
+            let rounds = rounds(SCARCE, groups);
+            assert!(rounds > UNSPACED_ROUNDS / 100 * 97, "{publishers}: {rounds}");
+            assert_eq!(rounds == UNSPACED_ROUNDS, publishers < 4, "{publishers}");
+        }
+    }
+}

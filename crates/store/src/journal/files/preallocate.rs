@@ -138,12 +138,14 @@ fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, unhurried: &Receiver<()
         Ok(file) => file,
         Err(error) => return Prepared::Failed(CreateError::Write(error), Some((id, contents))),
     };
-    // A shorter file is used as it is if the disk is full.
-    if file.len().is_ok_and(|len| len < spec.bytes)
-        && spec.allocate(file.as_ref(), unhurried).is_ok()
-        && let Err(error) = file.sync_data()
-    {
-        return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
+    if file.len().is_ok_and(|len| len < spec.bytes) {
+        // A shorter file is used as it is if the disk is full.
+        let _best_effort = spec.allocate(file.as_ref(), unhurried);
+        if let Err(error) = file.sync_data() {
+            // As in `create_fresh`. A file that stays must remain known, since secure erases have to find it.
+            let kept = disk.remove(&spec.path).is_err().then_some((id, contents));
+            return Prepared::Failed(CreateError::Sync(error), kept);
+        }
     }
     Prepared::Ready(Ready {
         id,
@@ -160,12 +162,15 @@ fn create_fresh(
     unhurried: &Receiver<()>,
 ) -> Result<Ready, CreateError> {
     let file = disk.open(&spec.path).map_err(CreateError::Write)?;
-    if let Err(error) = spec.allocate(file.as_ref(), unhurried) {
-        // The space is needed elsewhere. If removal fails, recovery removes the unused file.
+    let allocated = spec
+        .allocate(file.as_ref(), unhurried)
+        .map_err(CreateError::Write);
+    if let Err(error) = allocated.and_then(|()| file.sync_data().map_err(CreateError::Sync)) {
+        // A full disk needs the space. After a failed sync the file may be shorter on disk than it seems, which recovery
+        // would report as a loss. If removal fails, recovery removes an unused file.
         let _ignored = disk.remove(&spec.path);
-        return Err(CreateError::Write(error));
+        return Err(error);
     }
-    file.sync_data().map_err(CreateError::Sync)?;
     disk.sync_dir(dir).map_err(CreateError::Sync)?;
     Ok(Ready {
         id: spec.id,
@@ -179,6 +184,34 @@ fn create_fresh(
 mod tests {
     use super::*;
     use crate::disk::OsDisk;
+    use crate::disk::sim::{Faults, SimDisk};
+
+    #[test]
+    fn a_recycled_file_is_removed_if_its_new_length_cannot_be_synced() {
+        let (disk, dir) = (SimDisk::default(), Path::new("/s"));
+        let spare = Spare {
+            path: dir.join("old"),
+            id: 1,
+            contents: FileContents::default(),
+        };
+        let spec = FileSpec {
+            id: 2,
+            path: dir.join("next"),
+            bytes: 8192,
+            large: true,
+            spread: Duration::ZERO,
+        };
+        disk.create_dir_all(dir).unwrap();
+        disk.open(&spare.path).unwrap();
+        // Skip the rename, which is two operations, and the folder's sync.
+        disk.set_faults(Faults {
+            fail_sync_from: Some(disk.operations() + 3),
+            ..Faults::default()
+        });
+        let prepared = recycle(&disk, dir, &spec, &sync_channel(0).1, spare);
+        assert!(matches!(prepared, Prepared::Failed(CreateError::Sync(_), None)));
+        assert_eq!(disk.files(), []);
+    }
 
     #[test]
     fn waiting_for_the_file_ends_the_pauses() {

@@ -101,22 +101,42 @@ fn a_link_in_the_way_of_a_new_segment_is_not_written_through() {
     world.after_power_cut().assert_intact(64);
 }
 
-#[test]
-fn a_round_whose_sync_failed_is_in_no_segment() {
-    let mut world = World::create(SMALL, false);
-    world.append(10);
-    let linked = links(&world.disk).pop().unwrap().0;
+/// Makes the first sync after `skipped` more operations fail with a transient error.
+fn fail_one_sync(world: &World, skipped: usize) {
     world.disk.fail_with(rustix::io::Errno::NOMEM.raw_os_error());
-    let fail_sync_from = Some(world.disk.operations());
     world.disk.set_faults(Faults {
-        fail_sync_from,
+        fail_sync_from: Some(world.disk.operations() + skipped),
         ..Faults::default()
     });
-    world.append(1);
-    assert_eq!(
-        position(&world.disk.content(&linked).unwrap(), &mark(21, 1)),
-        None
-    );
-    world.checkpoint();
-    world.after_power_cut().assert_intact(22);
+}
+
+#[test]
+fn a_round_whose_sync_failed_is_in_no_segment() {
+    for has_failed in [false, true] {
+        let mut world = World::create(SMALL, false);
+        world.append(8);
+        let linked = links(&world.disk).pop().unwrap().0;
+        if has_failed {
+            fail_one_sync(&world, 0);
+        }
+        world.append(1);
+        let found = position(&world.disk.content(&linked).unwrap(), &mark(17, 1));
+        assert_eq!(found.is_none(), has_failed);
+        world.checkpoint();
+        world.after_power_cut().assert_intact(18);
+    }
+}
+
+/// The operations include the preallocation of a file, and the switch to it.
+#[test]
+fn no_failed_sync_of_the_journal_looks_like_damage_later() {
+    for skipped in 0..32 {
+        let mut world = World::create(SMALL, false);
+        world.append(4);
+        fail_one_sync(&world, skipped);
+        for _ in 0..9 {
+            world.commit(world.next());
+            world.after_power_cut().assert_intact(world.last());
+        }
+    }
 }

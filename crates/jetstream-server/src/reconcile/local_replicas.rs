@@ -112,7 +112,7 @@ impl OpenReplica {
             && !stream.has_gap.load(Ordering::Relaxed)
             && stream.state.lock().lost.is_none()
             && stream.needed_snapshot().is_none()
-            // A suspended replica has no member, and may still be recovering.
+            // Raft is stopped while a replica is suspended, so its recovery state is unknown.
             && stream.member().is_some_and(|member| !member.is_recovering())
     }
 

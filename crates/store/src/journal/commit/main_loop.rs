@@ -119,7 +119,7 @@ impl Writer {
             *self.shared.writing_since.lock() = None;
             pending = rest;
         }
-        // Bodies stay staged if their round was refused, or written through the page cache.
+        // Only a direct write releases prestaged bodies, and these entries may have been refused or written buffered.
         self.direct_writer.clear_staged();
     }
 

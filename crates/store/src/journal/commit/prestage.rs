@@ -2,7 +2,7 @@
 //! staging buffer. Otherwise the disk would be idle while the journal thread copied them.
 //!
 //! Their offsets are predicted. A wrong prediction, as after a marker or a new file, only wastes the copy:
-//! [`DirectWriter`] copies every body that is not already where it belongs.
+//! [`DirectWriter`] copies every body that is not already at its actual offset in the buffer.
 
 use std::ops::RangeInclusive;
 

@@ -1,8 +1,8 @@
-//! Round spacing: fewer and larger rounds while many groups write and CPUs are scarce.
+//! Round spacing: a minimum interval between group commits (rounds) while many streams write under CPU contention.
 //!
-//! A fast disk would sync every few entries, and each sync costs several thread switches. When threads queue for a CPU,
-//! saving those commits entries sooner than starting each round at once. So spacing needs a journal thread that waits
-//! for a CPU, and it is suspended if the rate of entries drops.
+//! A fast disk would sync every few entries, and each sync costs several context switches. Under contention, fewer and
+//! larger commits raise throughput. Contention is measured as the journal thread's run queue delay. Spacing is
+//! suspended if throughput drops.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use crate::ids::GroupId;
 
 /// Time over which the load is measured.
 const WINDOW: Duration = Duration::from_millis(50);
-/// Wait for a CPU per round from which CPUs count as scarce. Waking an idle one takes less.
+/// Run queue delay per round that indicates CPU contention.
 const CPU_WAIT_MIN: Duration = Duration::from_micros(100);
-/// Rounds start this many times that wait apart.
+/// The interval between rounds, as a multiple of the run queue delay per round.
 const CPU_WAIT_FACTOR: u32 = 12;
 /// Minimum number of rounds for each entry of the busiest group, whose publisher may wait for every one.
 const ROUNDS_PER_ENTRY_MIN: u32 = 2;
@@ -21,7 +21,7 @@ const ENTRIES_PER_ROUND_MIN: u32 = 4;
 /// A shorter interval saves less than its timer costs.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const INTERVAL_MAX: Duration = Duration::from_millis(3);
-/// Number of messages and commands at which a spaced round starts at once.
+/// Number of queued messages and commands that triggers a commit before the interval is over.
 pub(crate) const WAITERS_MAX: u64 = 32;
 /// Share of the unspaced rate that spacing must keep. The rate of one window is only a rough estimate.
 const RATE_SHARE_MIN: f64 = 0.85;
@@ -82,7 +82,7 @@ impl Active {
 #[derive(Debug, Default)]
 pub(crate) struct Spacing {
     window: Option<Window>,
-    /// The thread's total wait for a CPU at the start of the window. Only read under a load that may be spaced.
+    /// Cumulative run queue delay at the start of the window. Sampled only while the load qualifies for spacing.
     cpu_wait: Option<Duration>,
     active: Option<Active>,
     suspended_until: Option<Instant>,

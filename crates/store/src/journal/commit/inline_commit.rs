@@ -179,7 +179,7 @@ impl Writer {
             && !self.needs_rewrite
             && !self.is_sync_due();
         self.sync_latency.if_slow().is_none()
-            && !self.pacer.is_pacing()
+            && self.pacer.next_round().is_none()
             && !self.spacing.is_active()
             && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::layout::body_bytes;
+use super::pacing::WAITERS_MAX;
 use super::round::Round;
-use super::{pacing, spacing};
 use crate::disk::platform;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
@@ -169,14 +169,9 @@ impl Writer {
         if let Some(target) = self.commit_delay.wait_for(now, queue.waiters) {
             return Some(delay(target.waiters, target.deadline));
         }
-        if queue.bytes > DELAYED_BYTES_MAX {
-            return None;
-        }
-        if let Some(deadline) = self.pacer.wait_until(now, queue.waiters) {
-            return Some(delay(pacing::WAITERS_MAX, deadline));
-        }
-        let deadline = self.spacing.wait_until(now, queue.waiters)?;
-        Some(delay(spacing::WAITERS_MAX, deadline))
+        let deadline = self.pacer.next_round().max(self.spacing.next_round())?;
+        let is_small = queue.bytes <= DELAYED_BYTES_MAX && queue.waiters < WAITERS_MAX;
+        (is_small && now < deadline).then(|| delay(WAITERS_MAX, deadline))
     }
 
     /// Waits for work. When idle, first writes a marker with the durable LSN.

@@ -7,6 +7,7 @@ pub(super) mod linking;
 mod main_loop;
 pub(super) mod pacing;
 pub(super) mod prestage;
+mod rate_floor;
 pub(super) mod retry;
 pub(super) mod round;
 pub(super) mod spacing;

@@ -7,10 +7,12 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use super::rate_floor::RateFloor;
+
 /// Minimum time between the starts of two paced rounds.
 const INTERVAL: Duration = Duration::from_micros(500);
-/// Number of messages and commands at which a paced round starts at once.
-pub(crate) const WAITERS_MAX: u64 = 32;
+/// Number of messages and commands at which a paced or spaced round starts at once.
+pub(super) const WAITERS_MAX: u64 = 32;
 /// Time for a write and sync that counts as a stall.
 const STALL_MIN: Duration = Duration::from_millis(4);
 /// Time between two stalls that start pacing. The rate without pacing is measured between them.
@@ -39,11 +41,9 @@ impl Totals {
         }
     }
 
-    fn add(&mut self, waiters: u64) {
+    fn add(&mut self, waiters: u32) {
         self.syncs = self.syncs.saturating_add(1);
-        self.waiters = self
-            .waiters
-            .saturating_add(u32::try_from(waiters).unwrap_or(u32::MAX));
+        self.waiters = self.waiters.saturating_add(waiters);
     }
 
     /// Whether pacing would merge rounds. A lone publisher has nothing to merge.
@@ -59,9 +59,9 @@ enum State {
     /// The disk has stalled once.
     Measuring(Totals),
     Pacing {
-        totals: Totals,
-        /// Pacing stops below this rate, in messages and commands per second.
-        rate_min: f64,
+        until: Instant,
+        /// Counts messages and commands.
+        floor: RateFloor,
         next_round: Instant,
     },
     Suspended {
@@ -77,6 +77,7 @@ impl Pacer {
     /// Records a round that took from `began` to `now`, and made `waiters` messages and commands durable.
     pub(crate) fn on_sync(&mut self, began: Instant, now: Instant, waiters: u64) {
         let is_stall = now - began >= STALL_MIN;
+        let waiters = u32::try_from(waiters).unwrap_or(u32::MAX);
         match &mut self.0 {
             State::Off if is_stall => self.0 = State::Measuring(Totals::new(now)),
             State::Measuring(totals) => {
@@ -86,9 +87,10 @@ impl Pacer {
                     return;
                 }
                 self.0 = if elapsed < STALL_DISTANCE.end && totals.can_merge(elapsed) {
+                    let rate = f64::from(totals.waiters) / elapsed.as_secs_f64();
                     State::Pacing {
-                        rate_min: RATE_SHARE_MIN * f64::from(totals.waiters) / elapsed.as_secs_f64(),
-                        totals: Totals::new(now),
+                        until: now + PERIOD,
+                        floor: RateFloor::new(now, RATE_SHARE_MIN * rate, LAG_MAX),
                         next_round: now,
                     }
                 } else {
@@ -96,16 +98,15 @@ impl Pacer {
                 };
             }
             State::Pacing {
-                totals,
-                rate_min,
+                until,
+                floor,
                 next_round,
             } => {
-                totals.add(waiters);
+                floor.add(waiters);
                 *next_round = began + INTERVAL;
-                let elapsed = now - totals.since;
-                if f64::from(totals.waiters) < *rate_min * elapsed.saturating_sub(LAG_MAX).as_secs_f64() {
+                if floor.is_missed(now) {
                     self.0 = State::Suspended { until: now + PERIOD };
-                } else if elapsed >= PERIOD {
+                } else if now >= *until {
                     self.0 = State::Off;
                 }
             }
@@ -114,14 +115,10 @@ impl Pacer {
         }
     }
 
-    pub(crate) const fn is_pacing(&self) -> bool {
-        matches!(self.0, State::Pacing { .. })
-    }
-
-    /// Returns until when a round of `queued` messages and commands waits, or `None` to start it.
-    pub(crate) fn wait_until(&self, now: Instant, queued: u64) -> Option<Instant> {
+    /// The earliest start of the next round, while rounds are paced.
+    pub(crate) const fn next_round(&self) -> Option<Instant> {
         match self.0 {
-            State::Pacing { next_round, .. } if now < next_round && queued < WAITERS_MAX => Some(next_round),
+            State::Pacing { next_round, .. } => Some(next_round),
             _ => None,
         }
     }
@@ -150,7 +147,9 @@ mod tests {
         let (start, mut pacer, mut counts) = (Instant::now(), Pacer::default(), Counts::default());
         let (mut now, mut refill_at, mut left) = (start, start, 0);
         while now < start + RUN {
-            if let Some(until) = pacer.wait_until(now, queued(now - start, counts.messages)) {
+            if let Some(until) = pacer.next_round().filter(|next| now < *next)
+                && queued(now - start, counts.messages) < WAITERS_MAX
+            {
                 now = until;
                 counts.delays += 1;
             }

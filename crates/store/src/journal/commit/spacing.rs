@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::rate_floor::RateFloor;
 use crate::ids::GroupId;
 
 /// Time over which the load is measured.
@@ -21,8 +22,6 @@ const ENTRIES_PER_ROUND_MIN: u32 = 4;
 /// A shorter interval saves less than its timer costs.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const INTERVAL_MAX: Duration = Duration::from_millis(3);
-/// Number of queued messages and commands that triggers a commit before the interval is over.
-pub(crate) const WAITERS_MAX: u64 = 32;
 /// Share of the unspaced rate that spacing must keep. The rate of one window is only a rough estimate.
 const RATE_SHARE_MIN: f64 = 0.85;
 /// How far the entries may fall behind that share, as they do in a stall.
@@ -67,15 +66,8 @@ impl Window {
 struct Active {
     since: Instant,
     interval: Duration,
-    entries: u32,
-    /// Spacing is suspended below this rate, in entries per second.
-    rate_min: f64,
-}
-
-impl Active {
-    fn is_too_slow(&self, now: Instant) -> bool {
-        f64::from(self.entries) < self.rate_min * (now - self.since).saturating_sub(LAG_MAX).as_secs_f64()
-    }
+    /// Counts entries.
+    floor: RateFloor,
 }
 
 /// Decides how far apart rounds start.
@@ -120,13 +112,12 @@ impl Spacing {
             self.active = wanted.map(|interval| Active {
                 since: now,
                 interval,
-                entries: 0,
-                rate_min: RATE_SHARE_MIN * rate,
+                floor: RateFloor::new(now, RATE_SHARE_MIN * rate, LAG_MAX),
             });
             return;
         };
-        active.entries += window.entries();
-        if active.is_too_slow(now) {
+        active.floor.add(window.entries());
+        if active.floor.is_missed(now) {
             self.suspended_until = Some(now + PERIOD);
         } else if now < active.since + PERIOD {
             self.active = wanted.map(|interval| Active { interval, ..active });
@@ -153,9 +144,9 @@ impl Spacing {
         self.active.is_some()
     }
 
-    /// Returns until when a round of `queued` messages and commands waits, or `None` to start it.
-    pub(crate) fn wait_until(&self, now: Instant, queued: u64) -> Option<Instant> {
-        self.next_round.filter(|next| now < *next && queued < WAITERS_MAX)
+    /// The earliest start of the next round, if the last one was spaced.
+    pub(crate) const fn next_round(&self) -> Option<Instant> {
+        self.next_round
     }
 }
 
@@ -174,7 +165,7 @@ mod tests {
         let (start, mut spacing) = (Instant::now(), Spacing::default());
         let (mut now, mut rounds, mut entries) = (start, 0, 0);
         while now < start + RUN {
-            now = spacing.wait_until(now, 1).unwrap_or(now);
+            now = spacing.next_round().map_or(now, |next| next.max(now));
             let round = groups(now - start, entries);
             (rounds, entries) = (rounds + 1, entries + u32::try_from(round.len()).unwrap());
             spacing.on_sync(now, round.into_iter().map(GroupId));

@@ -227,7 +227,10 @@ fn put_journal(page: &mut Metrics, journal: &JournalStats) {
         journal.bytes,
     );
     page.single("journal_files", "Journal files still in use.", journal.files);
-    page.begin_histogram("journal_sync_seconds", "Duration of journal fsyncs.");
+    page.begin_histogram(
+        "journal_sync_seconds",
+        "Duration of journal syncs, including direct writes.",
+    );
     page.histogram(
         "journal_sync_seconds",
         &[],

@@ -101,7 +101,7 @@ impl CurrentFile {
         if size != Size::Unsynced {
             self.synced_end = self.at;
         }
-        if size.is_always_direct() {
+        if matches!(size, Size::Medium | Size::Large) {
             self.bulk += bulk_bytes(entries, file_bytes);
         }
         if size == Size::Large {

@@ -15,7 +15,7 @@ pub struct JournalStats {
     pub bytes: u64,
     /// Files with needed entries, including the current one.
     pub files: u64,
-    /// Total duration of syncs.
+    /// Total duration of syncs, including the direct writes that they cover.
     pub sync_time: Duration,
     /// Histogram of sync durations: one bucket for each of [`Self::SYNC_BOUNDS`], and one for longer syncs.
     pub sync_counts: [u64; Self::SYNC_BOUNDS.len() + 1],

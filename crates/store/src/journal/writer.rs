@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::commit::commit_delay::CommitDelay;
 use super::commit::inline_commit::SyncLatency;
@@ -34,7 +34,7 @@ use crate::disk::{is_full, is_transient};
 use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 
-/// Size from which a synced round always uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
+/// Size from which a synced round uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
 /// CPU time.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 /// A synced round of at least the file size divided by this is large: its bodies may be written without a copy.
@@ -64,6 +64,8 @@ pub(super) struct Writer {
     pub(super) free_space: FreeSpace,
     pub(super) witness: Witness,
     pub(super) sync_latency: SyncLatency,
+    /// Duration of the direct write that the next sync covers.
+    direct_write_time: Duration,
     pub(super) commit_delay: CommitDelay,
     pub(super) pacer: Pacer,
     pub(super) spacing: Spacing,
@@ -126,6 +128,7 @@ impl Writer {
             free_space,
             witness,
             sync_latency: SyncLatency::default(),
+            direct_write_time: Duration::ZERO,
             commit_delay: CommitDelay::default(),
             pacer: Pacer::default(),
             spacing: Spacing::default(),
@@ -254,9 +257,24 @@ impl Writer {
         (is_copied && self.settings.sync == SyncMode::Always).then_some(current.at)
     }
 
+    /// Whether to write `frames` with direct I/O. After an unsynced entry or a marker, the kernel would first write back
+    /// their dirty page, so the commit would wait for the disk twice.
+    fn should_write_direct(&self, frames: &[Entry], size: Size) -> bool {
+        // Simulations must not depend on the clock.
+        let is_slow = self.sync_latency.if_slow().is_some() && !self.settings.is_stepped;
+        match size {
+            Size::Unsynced => false,
+            Size::Small | Size::Medium if is_slow && self.has_unsynced_frames() => false,
+            Size::Small => {
+                self.unsynced.is_empty() && self.current.as_ref().is_some_and(|c| c.is_busy(frames))
+            }
+            Size::Medium | Size::Large => true,
+        }
+    }
+
     /// Appends `frames` to the current file.
     pub(super) fn append_frames(&mut self, frames: &[Entry], size: Size) -> io::Result<()> {
-        let command_bytes = self.command_bytes();
+        let (command_bytes, is_direct) = (self.command_bytes(), self.should_write_direct(frames, size));
         let (hard_states, released) = (&self.hard_states, &self.released);
         let released_lsn = |group| match released.get(&group) {
             Some(lsn) if hard_states.contains(group) => lsn.0,
@@ -278,13 +296,12 @@ impl Writer {
         if size == Size::Small && current.should_pad(layout.total, command_bytes) {
             layout.fill_page(&context).map_err(io::Error::other)?;
         }
-        // Small rounds avoid direct I/O after unsynced entries: the kernel would first write back their dirty page.
-        let is_direct = size.is_always_direct()
-            || size == Size::Small && self.unsynced.is_empty() && current.is_busy(frames);
+        let direct_since = is_direct.then(Instant::now);
         if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, is_direct) {
             current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);
         }
+        self.direct_write_time = direct_since.map_or(Duration::ZERO, |since| since.elapsed());
         current.record_round(frames, &layout, size, self.settings.file_bytes);
         let (file_bytes, clock) = (self.settings.file_bytes, || {
             (!self.settings.is_stepped).then(Instant::now)
@@ -498,9 +515,11 @@ impl Writer {
             return self.on_sync_error(last, error);
         }
         self.on_synced();
-        let took = began.elapsed();
-        self.sync_latency.record(took);
-        self.shared.stats.lock().record_sync(took);
+        let (write_time, sync_time) = (std::mem::take(&mut self.direct_write_time), began.elapsed());
+        // On a disk without a write cache, such as a cloud volume, a direct write takes the time and its sync none.
+        // The sum would make a fast disk seem slow on busy CPUs, since each call also waits to be scheduled.
+        self.sync_latency.record(write_time.max(sync_time));
+        self.shared.stats.lock().record_sync(write_time + sync_time);
         Ok(())
     }
 

@@ -62,7 +62,7 @@ pub(crate) struct InlineState {
     rounds: u64,
 }
 
-/// Moving average of the sync latency.
+/// Moving average of the sync latency, or of the direct write before the sync where that takes longer.
 #[derive(Debug, Default)]
 pub(crate) struct SyncLatency(Duration);
 

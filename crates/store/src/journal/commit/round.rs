@@ -29,16 +29,10 @@ pub(crate) enum Size {
     Unsynced,
     /// Written through the page cache unless the journal is busy, and possibly padded to the end of its page.
     Small,
-    /// Written with direct I/O.
+    /// Written with direct I/O, unless that would cost a slow disk a second write.
     Medium,
     /// Written with direct I/O. Large bodies are page-aligned if the file prefers zero-copy writes.
     Large,
-}
-
-impl Size {
-    pub(crate) const fn is_always_direct(self) -> bool {
-        matches!(self, Self::Medium | Self::Large)
-    }
 }
 
 pub(crate) struct Waiter {

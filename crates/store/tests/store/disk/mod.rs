@@ -6,4 +6,5 @@ mod mappings;
 mod passing;
 mod power;
 mod probe;
+mod write_through;
 mod writeback;

@@ -1,11 +1,12 @@
-//! The real disk, with a record of its writes and a switch that refuses mappings. It has no direct I/O.
+//! The real disk, with a record of its writes and a switch that refuses mappings.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use natterjack_store::{Disk, DiskFile, OsDisk};
@@ -15,12 +16,15 @@ use parking_lot::Mutex;
 pub(super) enum Event {
     Write(Range<u64>),
     Writeback(Range<u64>),
+    DirectWrite,
     Sync,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Probe {
     pub(super) refuses_mappings: AtomicBool,
+    /// Enables direct writes, which take this long. Zero-filling stays buffered.
+    pub(super) direct_latency: OnceLock<Duration>,
     pub(super) events: Mutex<BTreeMap<PathBuf, Vec<Event>>>,
 }
 
@@ -99,6 +103,17 @@ impl DiskFile for ProbeFile {
         let len: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
         self.record(Event::Write(offset..offset + len));
         self.file.write_at(slices, offset)
+    }
+
+    fn write_direct(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<bool> {
+        let has_data = || slices.iter().any(|slice| slice.iter().any(|byte| *byte != 0));
+        let Some(latency) = self.probe.direct_latency.get().filter(|_| has_data()) else {
+            return Ok(false);
+        };
+        self.record(Event::DirectWrite);
+        // Time passes: this is the disk's latency.
+        std::thread::sleep(*latency);
+        self.file.write_at(slices, offset).map(|()| true)
     }
 
     fn start_writeback(&self, range: Range<u64>) {

@@ -45,7 +45,7 @@ fn flushed(events: &[Event], paced: bool) -> (u64, u64) {
                 continue;
             }
             Event::Writeback(range) if paced && range.start <= flushed => range.end,
-            Event::Writeback(_) => continue,
+            Event::Writeback(_) | Event::DirectWrite => continue,
             Event::Sync => written,
         };
         largest = largest.max(until.saturating_sub(flushed));

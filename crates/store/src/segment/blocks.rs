@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::lazy::FileBytes;
 use super::pool::{FileCrypto, SegmentContext};
+use super::readahead::Readahead;
 use super::write::header;
 use super::{BLOCKS_MAGIC, RECORDS_AT, SegmentId};
 use crate::crypto::FILE_KEY_BYTES;
@@ -42,6 +43,7 @@ pub(crate) struct Blocks {
     header: [u8; 32],
     compress: bool,
     state: Mutex<State>,
+    readahead: Readahead,
 }
 
 impl Blocks {
@@ -58,6 +60,7 @@ impl Blocks {
             id: pool.next.fetch_add(1, Ordering::Relaxed),
             header: header(BLOCKS_MAGIC, segment),
             compress,
+            readahead: Readahead::default(),
             state: Mutex::new(State {
                 seal: None,
                 file: None,
@@ -243,6 +246,9 @@ impl Blocks {
         let from = usize::try_from(at).ok()? + HEADER_BYTES;
         let map = map.bytes();
         let stored = map.get(from..from.checked_add(head.stored)?)?;
+        if let Some(ahead) = self.readahead.on_read(from..from + stored.len()) {
+            let _best_effort = super::map::prefetch(&map, ahead);
+        }
         let (raw, repaired) = block::decode(head, stored, seal?.sealer.as_deref())?;
         if repaired || BlockHeader::read(&map[from - HEADER_BYTES..]).is_none() {
             self.report_repair(at);

@@ -96,7 +96,8 @@ impl<'a> Cursor<'a> {
         }
         let at = offset - self.run_at;
         let view = self.run.get(at..).and_then(RecordView::check);
-        self.segment.record_read(slot, view.map_or(0, RecordView::stride));
+        self.segment
+            .record_read(slot, offset, view.map_or(0, RecordView::stride));
         let expected = self.segment.base.0 + slot as u64;
         let found = view.filter(|v| v.seq().0 == expected).map(|view| MessageRef {
             view,

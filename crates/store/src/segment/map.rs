@@ -11,15 +11,19 @@
 use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
-use rustix::mm::{MapFlags, ProtFlags, madvise, mmap_anonymous};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 
 use crate::disk::platform;
+
+/// Linux cuts a longer prefetch down to a limit of the device, which by default is at least this.
+const PREFETCH_BYTES_MAX: usize = 128 * 1024;
 
 /// Maps the first `len` bytes of `file`.
 ///
@@ -73,6 +77,23 @@ pub(super) fn release_pages(bytes: &[u8]) {
     // SAFETY: the range is a read-only, shared mapping of a file, which exists while `bytes` are borrowed. Its pages read the
     // same afterwards, and so do those that were replaced by zeros.
     let _best_effort = unsafe { madvise(start, len, platform().release_advice()) };
+}
+
+/// Starts reading the part of `bytes` in `range` into the page cache, if they are mapped from a file. Does not wait.
+pub(super) fn prefetch(bytes: &[u8], range: Range<usize>) -> io::Result<()> {
+    let wanted = bytes
+        .get(range.start..range.end.min(bytes.len()))
+        .unwrap_or_default();
+    let page_bytes = rustix::param::page_size();
+    let (lead, start) = (wanted.as_ptr().addr() % page_bytes, wanted.as_ptr().cast_mut());
+    let len = if wanted.is_empty() { 0 } else { lead + wanted.len() };
+    for at in (0..len).step_by(PREFETCH_BYTES_MAX) {
+        let page = start.wrapping_sub(lead).wrapping_add(at).cast();
+        #[expect(unsafe_code, reason = "`madvise` is unsafe whatever the advice")]
+        // SAFETY: the pages are those of `wanted`, and this advice does not change their content.
+        unsafe { madvise(page, PREFETCH_BYTES_MAX.min(len - at), Advice::WillNeed) }?;
+    }
+    Ok(())
 }
 
 /// A mapping that is registered with [`handle_sigbus`] until it is dropped.
@@ -262,6 +283,16 @@ mod tests {
         assert_eq!(resident(&mapped), 0);
         release_pages(&content);
         assert!(mapped == content && content.iter().all(|b| *b == 7));
+    }
+
+    #[test]
+    fn any_range_can_be_prefetched() {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(1_000_000).unwrap();
+        let mapped = map(&file, 1_000_000).unwrap();
+        for range in [0..1, 5001..700_000, 999_999..1 << 30, 2_000_000..3_000_000] {
+            prefetch(&mapped, range).unwrap();
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub(crate) mod lazy;
 pub(crate) mod linked;
 pub(crate) mod map;
 pub(crate) mod pool;
+mod readahead;
 mod resident;
 pub(crate) mod write;
 
@@ -27,6 +28,7 @@ use index::SegmentIndex;
 use index::collector::CollectedSubjects;
 use index::postings::Postings;
 use index::record_meta::RecordMeta;
+use readahead::Readahead;
 use resident::Resident;
 
 /// First bytes of a segment file.
@@ -71,6 +73,7 @@ pub(crate) struct Segment {
     /// Subjects collected while the segment grows.
     pub(crate) collected: Arc<CollectedSubjects>,
     pub(crate) resident: Resident,
+    pub(crate) readahead: Readahead,
 }
 
 /// Identifies one generation of a segment, and so its files.
@@ -118,6 +121,7 @@ impl Segment {
             file: None,
             collected: Arc::default(),
             resident: Resident::default(),
+            readahead: Readahead::default(),
         }
     }
 
@@ -138,6 +142,7 @@ impl Segment {
             file: None,
             collected: Arc::default(),
             resident: Resident::default(),
+            readahead: Readahead::default(),
         }
     }
 
@@ -204,15 +209,23 @@ impl Segment {
         let expected = Seq(self.base.0 + slot as u64);
         match self.data.bytes_from(at).and_then(Message::check) {
             Some(message) if message.seq() == expected => {
-                self.record_read(slot, message.view().stride());
+                self.record_read(slot, at, message.view().stride());
                 Ok(Some(message))
             }
             _ => Err(()),
         }
     }
 
-    /// Counts the record of `bytes` in `slot` as read, and releases the resident pages once enough has been read.
-    fn record_read(&self, slot: usize, bytes: usize) {
+    /// Counts the record of `bytes` in `slot`, at offset `at`, as read. Prefetches for a sequential reader, and releases
+    /// the resident pages once enough has been read.
+    fn record_read(&self, slot: usize, at: usize, bytes: usize) {
+        if let Some(ahead) = self.readahead.on_read(at..at + bytes)
+            && let Some(mut content) = self.data.plain()
+        {
+            // The rest of the file may still be written.
+            content.truncate(usize::try_from(self.len).unwrap_or(usize::MAX));
+            let _best_effort = map::prefetch(&content, ahead);
+        }
         if self.resident.count(bytes, slot + 1 == self.slots) {
             self.data.release_pages();
             self.index.iter().for_each(|index| index.release_pages());

@@ -8,8 +8,9 @@
 
 /// Delaying fewer concurrent messages would save too few entries.
 const MESSAGES_MIN: usize = 6;
-/// Number of messages that ends the delay.
-const MESSAGES_MAX: usize = 64;
+/// Number of messages that ends the delay. More publishers than this take turns, so that some send while the entry of
+/// the others is synced. One entry for all would leave the CPUs idle meanwhile.
+const MESSAGES_MAX: usize = 24;
 /// Upper bound of the delay, which is otherwise twice the latency of undelayed entries.
 const DELAY_NS_MAX: u64 = 5_000_000;
 /// Score at which the delay backs off. An entry that is much slower than the baseline adds one, and a

@@ -34,11 +34,6 @@ use crate::disk::{is_full, is_transient};
 use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 
-/// Size from which a synced round uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
-/// CPU time.
-const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
-/// A synced round of at least the file size divided by this is large: its bodies may be written without a copy.
-const LARGE_ROUND_DIVISOR: u64 = 128;
 /// Maximum growth step of a file while space is low, bytes.
 const LOW_SPACE_STEP_BYTES: u64 = 512 * 1024;
 /// Maximum of unsynced bytes, which are also kept in memory.
@@ -227,12 +222,7 @@ impl Writer {
         }
         // Do this before starting another file, since the LSNs of refused frames are reused.
         self.zero_failed_write()?;
-        let size = match total as u64 {
-            _ if !must_sync => Size::Unsynced,
-            total if self.is_large(total) => Size::Large,
-            MEDIUM_BYTES_MIN.. => Size::Medium,
-            _ => Size::Small,
-        };
+        let size = self.round_size(total as u64, must_sync);
         let between = usize::from(size == Size::Large) * frames.len() * GAP_BYTES_MAX;
         self.ensure_file(frames, (total + between) as u64, commands)?;
         self.append_frames(frames, size)
@@ -244,32 +234,6 @@ impl Writer {
             self.shared.full.store(false, Ordering::Relaxed);
         }
         Ok(())
-    }
-
-    const fn is_large(&self, round_bytes: u64) -> bool {
-        round_bytes >= self.settings.file_bytes / LARGE_ROUND_DIVISOR
-    }
-
-    /// The file offset of the next round, if it is large and its bodies are copied unchanged to the staging buffer.
-    pub(super) fn copied_round_at(&self, round_bytes: u64) -> Option<u64> {
-        let current = self.current.as_ref().filter(|_| self.is_large(round_bytes))?;
-        let is_copied = current.sealer.is_none() && !current.file.prefers_zero_copy();
-        (is_copied && self.settings.sync == SyncMode::Always).then_some(current.at)
-    }
-
-    /// Whether to write `frames` with direct I/O. After an unsynced entry or a marker, the kernel would first write back
-    /// their dirty page, so the commit would wait for the disk twice.
-    fn should_write_direct(&self, frames: &[Entry], size: Size) -> bool {
-        // Simulations must not depend on the clock.
-        let is_slow = self.sync_latency.if_slow().is_some() && !self.settings.is_stepped;
-        match size {
-            Size::Unsynced => false,
-            Size::Small | Size::Medium if is_slow && self.has_unsynced_frames() => false,
-            Size::Small => {
-                self.unsynced.is_empty() && self.current.as_ref().is_some_and(|c| c.is_busy(frames))
-            }
-            Size::Medium | Size::Large => true,
-        }
     }
 
     /// Appends `frames` to the current file.
@@ -537,7 +501,7 @@ impl Writer {
         self.commit_hard_states();
     }
 
-    const fn has_unsynced_frames(&self) -> bool {
+    pub(super) const fn has_unsynced_frames(&self) -> bool {
         self.synced + 1 < self.next_lsn
     }
 

@@ -12,3 +12,4 @@ pub(super) mod retry;
 pub(super) mod round;
 pub(super) mod spacing;
 pub(super) mod tail;
+mod write_mode;

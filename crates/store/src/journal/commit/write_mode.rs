@@ -1,0 +1,48 @@
+//! Chooses between buffered and direct I/O for a group commit (a round).
+
+use super::round::Size;
+use crate::journal::SyncMode;
+use crate::journal::writer::{Entry, Writer};
+
+/// Size from which a synced round uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
+/// CPU time.
+const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
+/// A synced round of at least the file size divided by this is large: its bodies may be written without a copy.
+const LARGE_ROUND_DIVISOR: u64 = 128;
+
+impl Writer {
+    pub(in crate::journal) const fn round_size(&self, bytes: u64, must_sync: bool) -> Size {
+        match bytes {
+            _ if !must_sync => Size::Unsynced,
+            _ if self.is_large(bytes) => Size::Large,
+            MEDIUM_BYTES_MIN.. => Size::Medium,
+            _ => Size::Small,
+        }
+    }
+
+    const fn is_large(&self, round_bytes: u64) -> bool {
+        round_bytes >= self.settings.file_bytes / LARGE_ROUND_DIVISOR
+    }
+
+    /// The file offset of the next round, if it is large and its bodies are copied unchanged to the staging buffer.
+    pub(in crate::journal) fn copied_round_at(&self, round_bytes: u64) -> Option<u64> {
+        let current = self.current.as_ref().filter(|_| self.is_large(round_bytes))?;
+        let is_copied = current.sealer.is_none() && !current.file.prefers_zero_copy();
+        (is_copied && self.settings.sync == SyncMode::Always).then_some(current.at)
+    }
+
+    /// Whether to write `frames` with direct I/O. After an unsynced entry or a marker, the kernel would first write back
+    /// their dirty page, so the commit would wait for the disk twice.
+    pub(in crate::journal) fn should_write_direct(&self, frames: &[Entry], size: Size) -> bool {
+        // Simulations must not depend on the clock.
+        let is_slow = self.sync_latency.if_slow().is_some() && !self.settings.is_stepped;
+        match size {
+            Size::Unsynced => false,
+            Size::Small | Size::Medium if is_slow && self.has_unsynced_frames() => false,
+            Size::Small => {
+                self.unsynced.is_empty() && self.current.as_ref().is_some_and(|c| c.is_busy(frames))
+            }
+            Size::Medium | Size::Large => true,
+        }
+    }
+}

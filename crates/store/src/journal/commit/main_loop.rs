@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::layout::body_bytes;
-use super::pacing::WAITERS_MAX;
+use super::pacing::{WAITERS_MAX, wait_until};
 use super::round::Round;
 use crate::disk::platform;
 use crate::ids::{GroupId, LogIndex};
@@ -169,9 +169,9 @@ impl Writer {
         if let Some(target) = self.commit_delay.wait_for(now, queue.waiters) {
             return Some(delay(target.waiters, target.deadline));
         }
-        let deadline = self.pacer.next_round().max(self.spacing.next_round())?;
-        let is_small = queue.bytes <= DELAYED_BYTES_MAX && queue.waiters < WAITERS_MAX;
-        (is_small && now < deadline).then(|| delay(WAITERS_MAX, deadline))
+        let next_round = self.pacer.next_round().max(self.spacing.next_round());
+        let deadline = wait_until(next_round, now, queue.waiters)?;
+        (queue.bytes <= DELAYED_BYTES_MAX).then(|| delay(WAITERS_MAX, deadline))
     }
 
     /// Waits for work. When idle, first writes a marker with the durable LSN.

@@ -24,6 +24,11 @@ const LAG_MAX: Duration = Duration::from_millis(20);
 /// How long pacing lasts, and how long it is suspended after the rate has dropped.
 const PERIOD: Duration = Duration::from_secs(10);
 
+/// Returns how long a commit of `queued` messages and commands is delayed: until `next_round`, or `None` to start now.
+pub(super) fn wait_until(next_round: Option<Instant>, now: Instant, queued: u64) -> Option<Instant> {
+    next_round.filter(|next| now < *next && queued < WAITERS_MAX)
+}
+
 /// Totals of the rounds since a stall.
 #[derive(Debug, Clone, Copy)]
 struct Totals {
@@ -147,9 +152,7 @@ mod tests {
         let (start, mut pacer, mut counts) = (Instant::now(), Pacer::default(), Counts::default());
         let (mut now, mut refill_at, mut left) = (start, start, 0);
         while now < start + RUN {
-            if let Some(until) = pacer.next_round().filter(|next| now < *next)
-                && queued(now - start, counts.messages) < WAITERS_MAX
-            {
+            if let Some(until) = wait_until(pacer.next_round(), now, queued(now - start, counts.messages)) {
                 now = until;
                 counts.delays += 1;
             }

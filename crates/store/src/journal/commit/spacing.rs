@@ -153,6 +153,7 @@ impl Spacing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::commit::pacing::wait_until;
 
     const ROUND: Duration = Duration::from_millis(1);
     const RUN: Duration = Duration::from_secs(20);
@@ -165,7 +166,7 @@ mod tests {
         let (start, mut spacing) = (Instant::now(), Spacing::default());
         let (mut now, mut rounds, mut entries) = (start, 0, 0);
         while now < start + RUN {
-            now = spacing.next_round().map_or(now, |next| next.max(now));
+            now = wait_until(spacing.next_round(), now, 1).unwrap_or(now);
             let round = groups(now - start, entries);
             (rounds, entries) = (rounds + 1, entries + u32::try_from(round.len()).unwrap());
             spacing.on_sync(now, round.into_iter().map(GroupId));

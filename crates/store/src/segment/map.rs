@@ -22,7 +22,7 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 
 use crate::disk::platform;
 
-/// Linux cuts a longer prefetch down to a limit of the device, which by default is at least this.
+/// Bytes per `MADV_WILLNEED` call. Linux caps each call at a per-device limit, by default 128 KiB or more.
 const PREFETCH_BYTES_MAX: usize = 128 * 1024;
 
 /// Maps the first `len` bytes of `file`.

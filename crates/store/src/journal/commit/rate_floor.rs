@@ -1,19 +1,18 @@
-//! The throughput check of sync pacing and round spacing. Both delay commits, which slows down publishers that wait for
-//! each acknowledgement.
+//! Detects when delaying group commits lowers throughput, as it does for synchronous publishers.
 
 use std::time::{Duration, Instant};
 
-/// Compares the progress since a start with a minimum rate.
+/// Checks the average throughput against a minimum.
 #[derive(Debug)]
 pub(super) struct RateFloor {
-    /// The start, plus the time by which progress may lag.
+    /// The end of the grace period.
     due_from: Instant,
     per_second: f64,
     count: u32,
 }
 
 impl RateFloor {
-    /// Progress may fall behind `per_second` by `lag_max`, as it does in a stall.
+    /// Requires `per_second` on average. `lag_max` is a grace period, so that a short disk stall is tolerated.
     pub(super) fn new(now: Instant, per_second: f64, lag_max: Duration) -> Self {
         Self {
             due_from: now + lag_max,

@@ -7,7 +7,7 @@ use crate::journal::writer::{Entry, Writer};
 /// Size from which a synced round uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
 /// CPU time.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
-/// A synced round of at least the file size divided by this is large: its bodies may be written without a copy.
+/// Sets the threshold for zero-copy writes as a fraction of the journal file size: 128 KiB for a 16 MiB file.
 const LARGE_ROUND_DIVISOR: u64 = 128;
 
 impl Writer {

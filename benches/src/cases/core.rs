@@ -16,14 +16,29 @@ use crate::wire::Wire;
 
 /// Messages that have not arrived by then count as lost.
 const LOST_AFTER: Duration = Duration::from_secs(20);
+/// Bytes by which a publisher may be ahead of its receivers: half of the default `max_pending`. Servers do not slow down a
+/// publisher behind a leaf node or gateway, so a receiver that is short of CPU time would be closed as a slow consumer.
+const LEAD_BYTES_MAX: u64 = 32 << 20;
+const LEAD_PAUSE: Duration = Duration::from_millis(1);
 
-/// Runs a publisher on its own thread, which returns the number of messages sent.
-fn publisher(address: SocketAddr, load: Load, bytes: Vec<u8>, per_write: usize) -> JoinHandle<Result<u64>> {
+/// Runs a publisher on its own thread, which returns the number of messages sent. It pauses while `is_ahead` holds for that
+/// number.
+fn publisher(
+    address: SocketAddr,
+    load: Load,
+    bytes: Vec<u8>,
+    per_write: usize,
+    is_ahead: impl Fn(u64) -> bool + Send + 'static,
+) -> JoinHandle<Result<u64>> {
     std::thread::spawn(move || {
         let mut wire = Wire::connect(address)?;
         let clock = Clock::new(&load);
         let mut sent = 0;
         while !clock.is_over() {
+            if is_ahead(sent) {
+                std::thread::sleep(LEAD_PAUSE);
+                continue;
+            }
             wire.send(&bytes)?;
             sent += per_write as u64;
         }
@@ -45,7 +60,7 @@ pub(super) fn publish(server: &Server, load: &Load, connections: usize, size: us
     let bytes = publishes(batch, size, |_| "bench.nobody".into());
     let meter = Meter::start(server);
     let threads: Vec<_> = (0..connections)
-        .map(|_| publisher(server.address, *load, bytes.clone(), batch))
+        .map(|_| publisher(server.address, *load, bytes.clone(), batch, |_| false))
         .collect();
     let sent = threads.into_iter().map(join).sum::<Result<u64>>()?;
     Ok(meter.stop(sent))
@@ -121,7 +136,12 @@ fn through(
         .map(|wire| receiver(wire, Arc::clone(&tally)))
         .collect();
     let sending: Vec<_> = (0..publishers)
-        .map(|_| publisher(server.address, *load, batch.bytes.clone(), batch.count))
+        .map(|_| {
+            let (tally, len) = (Arc::clone(&tally), batch.delivered_len);
+            let is_ahead =
+                move |sent| sent * len > tally.came.load(Ordering::Relaxed) / copies + LEAD_BYTES_MAX;
+            publisher(server.address, *load, batch.bytes.clone(), batch.count, is_ahead)
+        })
         .collect();
     let sent = sending.into_iter().map(join).sum::<Result<u64>>()?;
     tally

@@ -1,4 +1,4 @@
-//! The fastest known way to append large data durably: one direct write from a huge page into reserved space, and a sync.
+//! The fastest known way to append large data durably: one direct write from huge pages into reserved space, and a sync.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -9,14 +9,16 @@ use natterjack_store::{Disk as _, DiskFile, OsDisk};
 
 const PAGE_BYTES: usize = 4096;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// Capacity of a buffer. A client may send a whole object during one sync; only the pages in use take memory.
+const BUFFER_BYTES: usize = 64 << 20;
 /// Space that a file reserves at a time: the size of a journal file.
 const RESERVE_STEP_BYTES: u64 = 16 << 20;
 
-/// The bytes of one append, in a huge page where the system offers them.
+/// The bytes of one append, in huge pages where the system offers them.
 #[derive(Debug)]
 pub struct AppendBuffer {
     memory: MmapMut,
-    /// Offset of the huge page in `memory`.
+    /// Offset of the first huge page in `memory`.
     start: usize,
     len: usize,
 }
@@ -27,7 +29,7 @@ impl AppendBuffer {
     /// # Errors
     /// When there is no memory.
     pub fn new() -> io::Result<Self> {
-        let memory = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
+        let memory = MmapMut::map_anon(BUFFER_BYTES + HUGE_PAGE_BYTES)?;
         #[cfg(target_os = "linux")]
         let _best_effort = memory.advise(memmap2::Advice::HugePage);
         let start = memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
@@ -41,10 +43,10 @@ impl AppendBuffer {
     /// Adds `bytes`.
     ///
     /// # Errors
-    /// When the buffer would exceed 2 MiB.
+    /// When the buffer would exceed 64 MiB.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.len + bytes.len() > HUGE_PAGE_BYTES {
-            return Err(io::Error::other("more than 2 MiB wait for one sync"));
+        if self.len + bytes.len() > BUFFER_BYTES {
+            return Err(io::Error::other("more than 64 MiB wait for one sync"));
         }
         self.memory[self.start + self.len..][..bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();

@@ -7,6 +7,7 @@ fn it_serves_publishers_consumers_and_a_cluster() {
     let cases = [
         "shapes/r1/pub/8clients",
         "shapes/r1/pub/64k",
+        "shapes/r1/object",
         "shapes/r1/paced/1k",
         "shapes/r1/work_queue",
         "shapes/r3/pub/8clients",

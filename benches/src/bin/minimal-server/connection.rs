@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 
 use anyhow::Result;
 use mio::net::TcpStream;
+use rustix::event::{PollFd, PollFlags, poll};
 
 /// Room for a typical control line.
 const LINE_BYTES: usize = 96;
@@ -159,7 +160,9 @@ impl Connection {
         while !rest.is_empty() {
             match self.socket.write(rest) {
                 Ok(n) => rest = &rest[n..],
-                Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::yield_now(),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    let _interrupted = poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], None);
+                }
                 Err(_closed) => break,
             }
         }

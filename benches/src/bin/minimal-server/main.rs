@@ -5,6 +5,7 @@
 mod bulk;
 mod connection;
 mod journal;
+mod object;
 mod server;
 
 use std::io::{Read as _, Write as _};

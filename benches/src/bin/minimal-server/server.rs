@@ -14,6 +14,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use crate::bulk::{self, BulkWriter};
 use crate::connection::{Connection, Op, append_op};
 use crate::journal::Journal;
+use crate::object::LatestObject;
 
 /// Shared by all listeners. The token of a connection is its index.
 const LISTENER: Token = Token(usize::MAX);
@@ -52,6 +53,7 @@ pub(crate) struct Server {
     /// Connection index and reply subject of the latest pull request for several messages. All new messages are
     /// delivered there, whatever its batch size.
     consumer: Option<(usize, String)>,
+    object: LatestObject,
 }
 
 impl Server {
@@ -68,6 +70,7 @@ impl Server {
             leader: None,
             follower: None,
             consumer: None,
+            object: LatestObject::default(),
         })
     }
 
@@ -175,16 +178,35 @@ impl Server {
         Ok(())
     }
 
-    fn on_publish(&mut self, from: usize, subject: &str, reply: &str, payload: &[u8]) -> Result<()> {
+    /// Answers a request to the JetStream API.
+    fn on_request(&mut self, from: usize, operation: &str, reply: &str, payload: &[u8]) -> Result<()> {
         let client = &mut self.connections[from];
-        if subject.starts_with("$JS.API.CONSUMER.MSG.NEXT.") {
+        if operation.starts_with("CONSUMER.MSG.NEXT.") {
             if serde_json::from_slice::<serde_json::Value>(payload)?["batch"] == 1 {
                 return client.send(reply, ACK_SUBJECT, JOB);
             }
             self.consumer = Some((from, reply.to_owned()));
-        } else if subject.starts_with("$JS.API.") {
+        } else if operation.starts_with("STREAM.MSG.GET.") {
+            client.send(reply, "", self.object.get_meta(payload)?.as_bytes())?;
+        } else {
             client.send(reply, "", API_RESPONSE)?;
-        } else if payload.len() >= bulk::PAYLOAD_BYTES_MIN
+            if operation.starts_with("CONSUMER.CREATE.OBJ_") {
+                self.object.deliver(payload, client)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_publish(&mut self, from: usize, subject: &str, reply: &str, payload: &[u8]) -> Result<()> {
+        if let Some(operation) = subject.strip_prefix("$JS.API.") {
+            return self.on_request(from, operation, reply, payload);
+        }
+        let (client, is_object) = (&self.connections[from], subject.starts_with("$O."));
+        if is_object {
+            self.object.store(subject, payload);
+        }
+        // An object's metadata shares the sync of its last chunks.
+        if (is_object || payload.len() >= bulk::PAYLOAD_BYTES_MIN)
             && !reply.is_empty()
             && self.follower.is_none()
             && self.consumer.is_none()

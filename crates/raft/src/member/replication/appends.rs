@@ -229,7 +229,7 @@ where
         } else if self.connection.is_lazy_enabled() {
             // The delay grows with the response time, so under load the commit index piggybacks on the next entry. With
             // many groups at a low rate each, separate commit updates would double the number of RPCs.
-            Some(lazy_replication::delay_for(
+            Some(lazy_replication::overdue_after(
                 self.response_time.unwrap_or_default(),
             ))
         } else {
@@ -242,7 +242,7 @@ where
         let (messages, last) = (small_batch_size(request)?, last_of(request)?);
         self.burst = Some((Rt::Instant::now(), self.burst_length().saturating_add(messages)));
         let response_time = self.response_time.filter(|_| self.is_lazy())?;
-        let limit = lazy_replication::delay_for(response_time);
+        let limit = lazy_replication::overdue_after(response_time);
         let is_slow = |sent: &InFlight<Rt>| sent.was_delayed || sent.sent_at.elapsed() >= limit;
         let is_prompt = !self.in_flight.iter().any(is_slow);
         self.connection.lazy_delay(last, response_time, is_prompt)

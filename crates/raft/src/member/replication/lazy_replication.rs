@@ -12,16 +12,23 @@ use parking_lot::Mutex;
 use crate::member::log::body::{Members, ServerId};
 use crate::member::types::RaftLogId;
 
-/// Shortest delay of entries.
+/// Shortest delay of a request.
 pub(super) const DELAY_MIN: Duration = Duration::from_millis(2);
-/// Longest delay of entries.
+/// Longest delay of a request.
 const DELAY_MAX: Duration = Duration::from_millis(50);
-/// The delay in response times of the needed followers, which is about the number of calls that are merged.
-const DELAY_FACTOR: u32 = 8;
+/// The delay of entries in response times of the needed followers, which is about the number of calls that are merged.
+const MERGE_FACTOR: u32 = 32;
+/// Response times after which an expected response or entry is overdue.
+const OVERDUE_FACTOR: u32 = 8;
 
 /// Returns how long entries may wait while followers that respond within `response_time` commit them.
-pub(super) fn delay_for(response_time: Duration) -> Duration {
-    (response_time * DELAY_FACTOR).clamp(DELAY_MIN, DELAY_MAX)
+fn merge_delay(response_time: Duration) -> Duration {
+    (response_time * MERGE_FACTOR).clamp(DELAY_MIN, DELAY_MAX)
+}
+
+/// Returns how long to wait for a follower's response, or for the entry that a publisher sends after it.
+pub(super) fn overdue_after(response_time: Duration) -> Duration {
+    (response_time * OVERDUE_FACTOR).clamp(DELAY_MIN, DELAY_MAX)
 }
 
 /// What was last sent to a follower that responds promptly.
@@ -58,7 +65,7 @@ impl LazyReplication {
         if append.members.has_quorum(|id| id != append.to && has_entries(id)) {
             let needed = prompt.values().filter(|sent| counts(sent));
             let response_time = needed.map(|sent| sent.response_time).max();
-            return Some(delay_for(response_time.unwrap_or_default()));
+            return Some(merge_delay(response_time.unwrap_or_default()));
         }
         if append.is_prompt {
             let (last, response_time) = (append.last, append.response_time);

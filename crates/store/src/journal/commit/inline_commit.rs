@@ -21,7 +21,7 @@ use crate::journal::{Queue, Shared, SyncMode};
 /// during the sync.
 pub(crate) const BYTES_MAX: usize = 64 * 1024;
 /// The limit for entries of replicas, whose caller has earlier entries to send or apply in the meantime.
-pub(crate) const REPLICA_BYTES_MAX: usize = 12 * 1024;
+pub(crate) const REPLICA_BYTES_MAX: usize = 32 * 1024;
 /// Maximum average sync latency for inline commit.
 const SYNC_LATENCY_MAX: Duration = Duration::from_micros(500);
 /// Interval at which the journal thread checks that inline rounds are still starting.

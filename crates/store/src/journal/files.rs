@@ -222,7 +222,7 @@ impl Files {
             .retain(|(id, _)| disk.remove(&dir.join(name(*id))).is_err());
     }
 
-    /// Removes the preallocated next file. Segments need the space more: without them no journal file is ever freed.
+    /// Removes the preallocated next file. On a full disk, segments need its space: without them no journal file is freed.
     pub(crate) fn drop_next(&mut self) {
         // The outcome does not matter, since the file is created again when needed.
         let _unused = self.await_prepared();
@@ -257,6 +257,16 @@ impl Files {
             spread,
         };
         self.preallocator.begin(&self.disk, &self.dir, wanted, source);
+    }
+
+    /// Whether the preallocation of file `id` was already started.
+    pub(super) fn was_requested(&self, id: u64) -> bool {
+        self.preallocator.was_requested(id)
+    }
+
+    /// Whether a preallocation has ended, so that [`Self::create`] would not wait for it.
+    pub(super) fn is_next_ready(&self) -> bool {
+        self.next.is_some() || self.preallocator.is_finished()
     }
 
     /// Waits for the preallocation of the next file.

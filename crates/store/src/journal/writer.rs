@@ -69,7 +69,7 @@ pub(super) struct Writer {
     pub(super) next_lsn: u64,
     /// LSN of the last valid frame written.
     pub(super) last_lsn: u64,
-    next_file: u64,
+    pub(super) next_file: u64,
     /// Last durable LSN.
     pub(super) synced: u64,
     /// Acknowledged entries that may not be durable yet.
@@ -328,10 +328,14 @@ impl Writer {
     /// commands stay in the current file.
     fn ensure_file(&mut self, frames: &[Entry], bytes: u64, commands: bool) -> Result<(), AppendError> {
         let spare = if commands { 0 } else { self.command_bytes() };
-        // A file never grows beyond its configured size: syncs would wait for its new length and for zeros.
         let has_header = |c: &CurrentFile| c.reader.is_some() || !self.needs_replica_header;
-        let has_room =
-            |c: &CurrentFile| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
+        // Growing makes a sync wait for zeros and for the new length. So a file never grows beyond its configured size,
+        // or once the next one is ready.
+        let has_room = |c: &CurrentFile| {
+            let end = c.at + bytes + spare;
+            c.at <= FRAMES_AT
+                || end <= self.settings.file_bytes && (end <= c.reserved || !self.files.is_next_ready())
+        };
         let fits = |c: &CurrentFile| has_header(c) && has_room(c) && c.accepts(frames);
         if !self.current.as_ref().is_some_and(fits) {
             let rolled = self.roll(self.next_owner().filter(|owner| continues(*owner, frames)));

@@ -101,6 +101,7 @@ impl Writer {
         }
         if work.stop {
             self.write_marker();
+            self.files.drop_next();
         }
         self.update_witness(work.stop);
         !work.stop
@@ -177,6 +178,7 @@ impl Writer {
     /// Waits for work. When idle, first writes a marker with the durable LSN.
     fn wait(&mut self, has_waited: bool) -> Work {
         let mut may_linger = !has_waited && self.is_tail_uncached();
+        let mut preallocate_at = self.idle_preallocation_due();
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.queue.lock();
         loop {
@@ -214,7 +216,7 @@ impl Writer {
             let sync_at = self
                 .dirty_since
                 .and_then(|since| since.checked_add(self.sync_interval()));
-            let times = [sync_at, self.space_poll_at, self.witness.due];
+            let times = [sync_at, self.space_poll_at, self.witness.due, preallocate_at];
             let Some(due) = times.into_iter().flatten().min() else {
                 self.shared.wake.wait(&mut queue);
                 continue;
@@ -225,6 +227,8 @@ impl Writer {
                     self.sync_now();
                 } else if self.space_poll_at == Some(due) {
                     self.poll_free_space();
+                } else if preallocate_at.take_if(|at| *at == due).is_some() {
+                    self.preallocate_idle();
                 }
                 self.update_witness(false);
                 queue = shared.queue.lock();

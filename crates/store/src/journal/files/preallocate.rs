@@ -107,6 +107,13 @@ impl Preallocator {
         self.thread = thread.spawn(make).ok().map(|thread| (thread, patience));
     }
 
+    /// Whether [`Self::finish`] would return a result at once.
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread
+            .as_ref()
+            .is_some_and(|(thread, _)| thread.is_finished())
+    }
+
     /// Waits for the file.
     pub(super) fn finish(&mut self) -> Option<Prepared> {
         let (thread, patience) = self.thread.take()?;

@@ -101,7 +101,10 @@ impl Writer {
         }
         if work.stop {
             self.write_marker();
-            self.files.drop_next();
+            // After a failed sync, `NEWEST` may already name the preallocated file.
+            if self.shared.poison().is_none() {
+                self.files.drop_next();
+            }
         }
         self.update_witness(work.stop);
         !work.stop

@@ -16,8 +16,8 @@ use crate::wire::Wire;
 
 /// Messages that have not arrived by then count as lost.
 const LOST_AFTER: Duration = Duration::from_secs(20);
-/// Bytes by which a publisher may be ahead of its receivers: half of the default `max_pending`. Servers do not slow down a
-/// publisher behind a leaf node or gateway, so a receiver that is short of CPU time would be closed as a slow consumer.
+/// Bytes by which a publisher may be ahead of its receivers: half of the default `max_pending`. Back-pressure does not
+/// cross a leaf node or gateway, so a receiver that is short of CPU time would be closed as a slow consumer.
 const LEAD_BYTES_MAX: u64 = 32 << 20;
 const LEAD_PAUSE: Duration = Duration::from_millis(1);
 

@@ -83,6 +83,6 @@ pub(crate) struct PendingAppend<'a> {
     pub(super) last: RaftLogId,
     /// The follower's average time to store entries.
     pub(super) response_time: Duration,
-    /// Whether the follower is likely to respond before the delay of the other followers ends.
+    /// Whether none of the follower's unanswered requests is overdue or was delayed.
     pub(super) is_prompt: bool,
 }

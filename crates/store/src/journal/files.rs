@@ -226,7 +226,8 @@ impl Files {
     pub(crate) fn drop_next(&mut self) {
         // The outcome does not matter, since the file is created again when needed.
         let _unused = self.await_prepared();
-        if let Some(ready) = self.next.take() {
+        // After a failed rollover `NEWEST` may name the file, and recovery would report it as lost.
+        if let Some(ready) = self.next.take_if(|_| self.newest.roll_back().is_ok()) {
             let path = self.path(ready.id);
             drop(ready);
             // If this fails, recovery removes the unused file.

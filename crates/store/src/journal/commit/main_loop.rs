@@ -101,7 +101,7 @@ impl Writer {
         }
         if work.stop {
             self.write_marker();
-            // After a failed sync, `NEWEST` may already name the preallocated file.
+            // A poisoned journal must not change the disk.
             if self.shared.poison().is_none() {
                 self.files.drop_next();
             }

@@ -137,6 +137,8 @@ pub(crate) struct Newest {
     dir: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
     record: Record,
+    /// Whether a failed write may have left a newer copy than `record` in the file.
+    has_failed_write: bool,
 }
 
 impl Newest {
@@ -146,6 +148,7 @@ impl Newest {
             dir: dir.to_owned(),
             file: None,
             record,
+            has_failed_write: false,
         }
     }
 
@@ -156,7 +159,7 @@ impl Newest {
     /// Durably records file `id`, of size `bytes`, as current, with the list of `needed` files.
     ///
     /// # Errors
-    /// On an I/O error. `NEWEST` then still names the previous file, and the call can be retried.
+    /// On an I/O error. `NEWEST` may then name either file, until a retry or [`Self::roll_back`] succeeds.
     pub(super) fn set_current(&mut self, id: u64, bytes: u64, needed: Vec<u64>) -> io::Result<()> {
         self.write(Record {
             id,
@@ -164,6 +167,14 @@ impl Newest {
             needed,
             ..self.record
         })
+    }
+
+    /// Durably replaces what a failed write may have left with the last successful record.
+    pub(super) fn roll_back(&mut self) -> io::Result<()> {
+        if self.has_failed_write {
+            self.write(self.record.clone())?;
+        }
+        Ok(())
     }
 
     /// Overwrites the older copy with `record`. A new file is allocated first, and gets both copies.
@@ -179,6 +190,7 @@ impl Newest {
             // Allocate first: on a full disk the journal file is removed again, so no copy may name it.
             file.write_at(&mut [IoSlice::new(&ZEROS), IoSlice::new(&ZEROS)], 0)?;
         }
+        self.has_failed_write = true;
         let copy = record.encode();
         for (n, at) in [(0, 0), (1, SECOND_AT as u64)] {
             if is_new || count % 2 == n {
@@ -192,6 +204,7 @@ impl Newest {
         }
         self.file = Some(file);
         self.record = record;
+        self.has_failed_write = false;
         Ok(())
     }
 }

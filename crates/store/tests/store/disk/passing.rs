@@ -36,13 +36,16 @@ struct Stream {
     log: Box<dyn MsgStore>,
 }
 
-fn open(disk: &SimDisk) -> Store {
-    let options = StoreOptions {
+fn options() -> StoreOptions {
+    StoreOptions {
         journal_file_bytes: 64 * 1024,
         reserve_bytes: 4096,
         ..StoreOptions::default()
-    };
-    Store::open(Arc::new(disk.clone()), Path::new("/s"), &options).unwrap()
+    }
+}
+
+fn open(disk: &SimDisk) -> Store {
+    Store::open(Arc::new(disk.clone()), Path::new("/s"), &options()).unwrap()
 }
 
 impl Stream {
@@ -210,5 +213,56 @@ fn until(wanted: &str, mut is_so: impl FnMut() -> bool) {
     while !is_so() {
         assert!(Instant::now() < deadline, "{wanted}");
         std::thread::yield_now();
+    }
+}
+
+/// Network and thinly provisioned disks report missing space at the sync. A small entry then still fits the old file.
+#[test]
+fn a_rollover_that_runs_out_of_space_leaves_no_damage() {
+    let open = |disk: &SimDisk| {
+        let store = Store::open_stepped(Arc::new(disk.clone()), Path::new("/s"), &options()).unwrap();
+        let log = store.group(GroupId(1)).unwrap();
+        (store, log)
+    };
+    for skipped in 0..12 {
+        let disk = SimDisk::default();
+        let (store, log) = open(&disk);
+        let is_acknowledged = |bytes| {
+            let (sender, receiver) = mpsc::channel();
+            let done = Box::new(move |outcome| sender.send(outcome).unwrap());
+            log.resume();
+            log.append(EntryBody::Command(vec![1; bytes].into()), false, done)
+                .unwrap();
+            store.step();
+            receiver.recv_timeout(LIMIT).unwrap().is_ok()
+        };
+        assert!(is_acknowledged(40_000));
+        disk.fail_with(Errno::NOSPC.raw_os_error());
+        disk.set_faults(Faults {
+            fail_sync_from: Some(disk.operations() + skipped),
+            ..Faults::default()
+        });
+        let mut acknowledged = 1;
+        for bytes in [40_000, 8, 40_000] {
+            let (start, earlier) = (disk.operations(), acknowledged);
+            acknowledged += usize::from(is_acknowledged(bytes));
+            for cut in start..=disk.operations() {
+                let expected = if cut == disk.operations() {
+                    acknowledged
+                } else {
+                    earlier
+                };
+                for crash in [Crash::Lose, Crash::Keep, Crash::Seed(cut as u64)] {
+                    let (store, mut log) = open(&disk.crash(cut, crash));
+                    let case = format!("{skipped} skipped, {bytes} bytes, {crash:?} at {cut}");
+                    assert!(log.replay().count() >= expected, "{case}: {:?}", store.health());
+                    assert_eq!(store.health(), Health::Ok, "{case}");
+                }
+            }
+        }
+        assert!(
+            acknowledged >= 3,
+            "{skipped}: one failed sync refused several entries"
+        );
     }
 }

@@ -85,6 +85,7 @@ mod tests {
                 since.elapsed() < Duration::from_secs(60),
                 "nothing was preallocated"
             );
+            // Poll, since the preallocation thread sends no notification.
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(file_lengths(&small).len(), 1);

@@ -247,7 +247,9 @@ fn a_healed_segment_stays_healed() -> Outcome {
         let segments = segments(&jetstream_folder(server).join("streams"))?;
         let first = segments.iter().min().ok_or("no segment: this shows nothing")?;
         let file = std::fs::File::options().write(true).open(first)?;
-        file.set_len(file.metadata()?.len() * 3 / 4)?;
+        // The file ends with preallocated space, whose loss is no damage.
+        let used = std::fs::read(first)?.iter().rposition(|byte| *byte != 0);
+        file.set_len(used.ok_or("the segment is empty")? as u64 * 3 / 4)?;
         for _ in 0..2 {
             server.restart().await?;
             says(server, "JetStream finished repair").await?;

@@ -50,6 +50,19 @@ pub(crate) enum StopReason {
     Budget,
 }
 
+/// What may still be delivered. The last message may exceed `bytes`.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+}
+
+impl Budget {
+    pub(super) const fn is_spent(&self) -> bool {
+        self.messages == 0 || self.bytes == 0
+    }
+}
+
 /// Buffers reused by all deliveries.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
@@ -58,14 +71,14 @@ pub(crate) struct Scratch {
 }
 
 impl Consumer {
-    /// Delivers at most `budget` messages. Also returns the messages that delivery released (`ack_policy: none`).
+    /// Delivers messages until `budget` is spent. Also returns the messages that delivery released (`ack_policy: none`).
     pub(crate) fn deliver(
         &mut self,
         now: Now,
         store: &dyn MsgStore,
         fx: &mut dyn Effects,
         scratch: &mut Scratch,
-        budget: &mut usize,
+        budget: &mut Budget,
     ) -> (StopReason, Vec<(u64, u64)>) {
         let mut released = Vec::new();
         if self.is_remote {
@@ -75,7 +88,7 @@ impl Consumer {
             self.prepare_lanes(now, store);
         }
         loop {
-            if *budget == 0 {
+            if budget.is_spent() {
                 return (StopReason::Budget, released);
             }
             let ready = if self.is_push() {
@@ -99,7 +112,7 @@ impl Consumer {
                 let held = self.hold_until > now.mono_ns;
                 if !held && self.lanes().is_some_and(|lanes| lanes.steps == 0) {
                     // Skipping has used up this turn.
-                    *budget = 0;
+                    budget.messages = 0;
                     continue;
                 }
                 if !self.is_push() && !self.is_at_limit() && !held {
@@ -112,7 +125,8 @@ impl Consumer {
             if !self.send_message(now, &next, fx, scratch) {
                 return (StopReason::Idle, released);
             }
-            *budget -= 1;
+            budget.messages -= 1;
+            budget.bytes = budget.bytes.saturating_sub(next.message.body().len());
             if !self.acks() {
                 released.push((seq, seq));
             }

@@ -4,13 +4,16 @@ use natterjack_store::MsgStore;
 
 use super::Consumers;
 use super::admin::has_one_replica;
-use super::deliver::StopReason;
+use super::deliver::{Budget, StopReason};
 use super::persistence::delta;
 use crate::clock::Now;
 use crate::effect::Effects;
 
 /// Maximum number of messages that a consumer delivers in one turn.
 const TURN_MESSAGES: usize = 64;
+/// Bytes of messages after which a run ends. They may come from disk, and meanwhile the caller neither flushes them to
+/// their receivers nor serves publishers.
+const RUN_BYTES: usize = 512 * 1024;
 
 /// The unlogged changes of one consumer, taken for a proposal.
 #[derive(Debug)]
@@ -54,8 +57,8 @@ impl Consumers {
         }
     }
 
-    /// Delivers at most `budget` messages, round-robin over the runnable consumers. Returns whether there is more to
-    /// do. Appends the messages that consumers without acks have delivered to `released`.
+    /// Delivers at most `budget` messages, and fewer if they are large, round-robin over the runnable consumers. Returns
+    /// whether there is more to do. Appends the messages that consumers without acks have delivered to `released`.
     pub fn run(
         &mut self,
         now: Now,
@@ -64,8 +67,11 @@ impl Consumers {
         budget: usize,
         released: &mut Vec<(u64, u64)>,
     ) -> bool {
-        let mut left = budget;
-        while left > 0 {
+        let mut left = Budget {
+            messages: budget,
+            bytes: RUN_BYTES,
+        };
+        while !left.is_spent() {
             let Some(id) = self.runnable.pop_front() else {
                 return false;
             };
@@ -81,11 +87,11 @@ impl Consumers {
             consumer.is_repairable = self.has_replicas;
             consumer.repair_wait.take_if(|_| store.state().lost_msgs == 0);
             consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
-            let mut turn = TURN_MESSAGES.min(left);
-            let before = turn;
-            let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);
+            let after_turn = left.messages.saturating_sub(TURN_MESSAGES);
+            left.messages -= after_turn;
+            let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut left);
             released.extend(newly_released);
-            left -= before - turn;
+            left.messages += after_turn;
             if stopped == StopReason::Budget {
                 consumer.runnable = true;
             }

@@ -150,7 +150,7 @@ impl StreamGroup {
         }
     }
 
-    /// Delivers at most `budget` messages. Returns whether there is more to deliver.
+    /// Delivers at most `budget` messages, and fewer if they are large. Returns whether there is more to deliver.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         let more = self.run_consumers(now, fx, budget);
         // An unlogged consumer passes its barrier at once, and may then deliver more.

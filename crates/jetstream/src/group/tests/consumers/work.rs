@@ -52,3 +52,23 @@ fn a_message_costs_the_same_beside_ten_and_ten_thousand_other_consumers() {
     assert!(few[0] >= 2, "one visit to wake it and one to deliver: {few:?}");
     assert_eq!(few, visits(10_000));
 }
+
+#[test]
+fn a_run_delivers_few_large_messages_and_consumers_take_turns() {
+    let mut world = World::new(|_| {});
+    for _ in 0..6 {
+        world.publish("s.a", &"x".repeat(128 * 1024));
+    }
+    let ids = ["a", "b"].map(|name| (world.consumer(name, |_| {}), name));
+    for (id, inbox) in ids {
+        world
+            .group
+            .on_pull(id, world.now, inbox.as_bytes(), b"6", &mut world.fx);
+    }
+    let (mut runs, mut has_more) = (Vec::<String>::new(), true);
+    while has_more {
+        has_more = world.group.run(world.now, &mut world.fx, 1000);
+        runs.push(world.fx.deliveries.drain(..).map(|(to, ..)| to).collect());
+    }
+    assert_eq!(runs, ["aaaa", "bbbb", "aabb", ""]);
+}

@@ -5,6 +5,7 @@
 pub mod backpressure;
 pub(crate) mod close;
 pub(crate) mod closed_conns;
+pub mod flush;
 pub mod log_text;
 pub mod stream;
 

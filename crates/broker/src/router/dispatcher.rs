@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_net::mailbox::Backpressure;
-use natterjack_net::socket::write::Flushed;
 use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::transform::Mapping;
 
@@ -16,7 +15,8 @@ use super::trace::Trace;
 use super::{ACK_PREFIX, RemoteReceiver};
 use crate::account::Account;
 use crate::broker::Broker;
-use crate::conn::{CloseReason, Conn};
+use crate::conn::Conn;
+use crate::conn::flush::flush_soon;
 
 /// Number of subjects with cached subscribers.
 const CACHE_MAX: usize = 256;
@@ -239,11 +239,7 @@ impl Dispatcher {
         for other in &mut self.other_accounts {
             other.flush();
         }
-        for conn in self.to_flush.drain(..) {
-            if conn.outbound.flush(&conn.io) == Flushed::Failed {
-                conn.close(CloseReason::WriteError);
-            }
-        }
+        self.to_flush.drain(..).for_each(flush_soon);
         if self.sent.messages > 0 {
             let sent = std::mem::take(&mut self.sent);
             self.broker.counters.sent.add(sent);

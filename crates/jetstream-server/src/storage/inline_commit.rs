@@ -7,6 +7,7 @@ mod standby;
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
+use natterjack_broker::conn::flush::flush_deferred;
 use natterjack_net::clock;
 use natterjack_net::spawn::{spawn_critical, yield_now};
 use natterjack_store::{InlineCommitter, Store};
@@ -82,6 +83,7 @@ pub(crate) fn start(store: &Store) {
             if load == Load::Light {
                 STANDBY.with(|cell| cell.get().map(|standby| standby.extend()));
             }
+            flush_deferred();
             committer.write();
             if load == Load::Light {
                 // A worker that gathers may never park, although it runs out of work.

@@ -2,6 +2,7 @@
 
 pub mod buffer_pool;
 mod chunks;
+pub mod coalesce;
 pub mod io;
 pub mod keepalive;
 mod parts;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::chunks::{Chunk, recycle_queue, take_buffer, take_queue, write_chunks};
+use super::coalesce::{Coalescer, FlushTiming};
 use super::io::{Io, count_copy};
 pub use super::parts::{LINE_END, Parts};
 
@@ -69,6 +70,7 @@ struct State {
     pending: usize,
     limit: usize,
     claimed: bool,
+    coalescer: Coalescer,
     writing: bool,
     flush_again: bool,
     blocked: bool,
@@ -163,12 +165,20 @@ impl Outbound {
         state.claim()
     }
 
+    /// Decides when to flush a claimed backlog. Releases the claim, so that later producers can take over a late flush.
+    pub fn request_flush(&self, now_ns: u64) -> FlushTiming {
+        let state = &mut *self.state.lock();
+        state.claimed = false;
+        state.coalescer.on_request(now_ns, state.pending)
+    }
+
     /// Writes the backlog until it is empty or the socket would block.
     pub fn flush(&self, io: &Io) -> Flushed {
         loop {
             let (mut chunks, written) = {
                 let mut state = self.state.lock();
                 state.claimed = false;
+                state.coalescer.on_flush();
                 if state.writing {
                     state.flush_again = true;
                     return Flushed::Done;

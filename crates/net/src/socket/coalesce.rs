@@ -1,0 +1,97 @@
+//! Write coalescing: when many tasks each queue a small message for one socket, one deferred write serves them all.
+
+/// Flush requests that follow each other within this time form a burst.
+const BURST_GAP_NS: u64 = 50_000;
+/// Number of further requests, in a burst or in the last deferred write, from which deferring pays.
+const REQUESTS_MIN: u8 = 3;
+/// Backlog that is written at once, since the system call is then a small part of the cost.
+const BYTES_MAX: usize = 16 * 1024;
+/// Age from which a request no longer waits for a deferred write, whose thread may be busy or blocked.
+const DELAY_NS_MAX: u64 = 300_000;
+
+/// When a requested flush happens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FlushTiming {
+    /// The caller must flush now.
+    Now,
+    /// The caller must flush after other ready tasks have run.
+    Deferred,
+    /// An earlier caller's deferred flush covers this one.
+    Joined,
+}
+
+/// The recent flush requests of one socket.
+#[derive(Debug, Default)]
+pub(super) struct Coalescer {
+    last_ns: u64,
+    deferred_ns: Option<u64>,
+    /// Number of requests in the current burst, after its first.
+    burst: u8,
+    /// Number of requests that joined the last deferred write.
+    joined: u8,
+}
+
+impl Coalescer {
+    pub(super) const fn on_request(&mut self, now_ns: u64, pending_bytes: usize) -> FlushTiming {
+        let is_burst = now_ns < self.last_ns + BURST_GAP_NS;
+        self.burst = if is_burst { self.burst.saturating_add(1) } else { 0 };
+        self.last_ns = now_ns;
+        match self.deferred_ns {
+            _ if pending_bytes >= BYTES_MAX => FlushTiming::Now,
+            Some(since) if now_ns < since + DELAY_NS_MAX => {
+                self.joined = self.joined.saturating_add(1);
+                FlushTiming::Joined
+            }
+            None if self.burst >= REQUESTS_MIN || self.joined >= REQUESTS_MIN => {
+                (self.deferred_ns, self.joined) = (Some(now_ns), 0);
+                FlushTiming::Deferred
+            }
+            _ => FlushTiming::Now,
+        }
+    }
+
+    pub(super) const fn on_flush(&mut self) {
+        self.deferred_ns = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FlushTiming::{Deferred, Joined, Now};
+    use super::*;
+
+    /// Requests flushes of `bytes` at these times, in microseconds, and then runs any deferred one.
+    fn run<const N: usize>(coalescer: &mut Coalescer, bytes: usize, times: [u64; N]) -> [FlushTiming; N] {
+        let timings = times.map(|at| {
+            let timing = coalescer.on_request(at * 1000, bytes);
+            if timing == Now {
+                coalescer.on_flush();
+            }
+            timing
+        });
+        coalescer.on_flush();
+        timings
+    }
+
+    #[test]
+    fn sparse_and_large_writes_are_not_deferred() {
+        let coalescer = &mut Coalescer::default();
+        assert_eq!(run(coalescer, 100, [100, 110, 120, 200, 300, 400]), [Now; 6]);
+        assert_eq!(run(coalescer, BYTES_MAX, [500, 510, 520, 530, 540]), [Now; 5]);
+    }
+
+    #[test]
+    fn writes_are_deferred_for_as_long_as_others_join_them() {
+        let coalescer = &mut Coalescer::default();
+        let timings = run(coalescer, 100, [100, 110, 120, 130, 140, 150, 160]);
+        assert_eq!(timings, [Now, Now, Now, Deferred, Joined, Joined, Joined]);
+        assert_eq!(run(coalescer, 100, [1000, 1010]), [Deferred, Joined]);
+        assert_eq!(run(coalescer, 100, [2000, 2010]), [Now, Now]);
+    }
+
+    #[test]
+    fn an_overdue_write_is_taken_over() {
+        let timings = run(&mut Coalescer::default(), 100, [100, 110, 120, 130, 420, 430]);
+        assert_eq!(timings[3..], [Deferred, Joined, Now]);
+    }
+}

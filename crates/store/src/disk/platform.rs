@@ -42,6 +42,11 @@ pub(crate) trait Platform: Sync {
     /// Starts writing the cached `range` of `file` to the device, without waiting.
     fn start_writeback(&self, _file: &File, _range: Range<u64>) {}
 
+    /// The kernel's readahead window for files on `device`, if the system reports it.
+    fn readahead_bytes(&self, _device: u64) -> Option<usize> {
+        None
+    }
+
     /// Maximum number of mappings of a process.
     fn mappings_max(&self) -> usize {
         MAPPINGS_MAX
@@ -109,7 +114,7 @@ impl Platform for Portable {
 mod linux {
     use std::os::fd::AsRawFd as _;
 
-    use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
+    use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, major, minor};
     use rustix::io::Errno;
 
     use super::{Advice, Duration, File, HugePages, LazyLock, MAPPINGS_MAX, MmapMut, Platform, Range, io};
@@ -150,6 +155,14 @@ mod linux {
             #[expect(unsafe_code, reason = "rustix does not wrap `sync_file_range`")]
             // SAFETY: the call takes no pointer, and the descriptor is open.
             let _best_effort = unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, flags) };
+        }
+
+        fn readahead_bytes(&self, device: u64) -> Option<usize> {
+            let folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+            let read = |disk| std::fs::read_to_string(format!("{folder}/{disk}/queue/read_ahead_kb"));
+            // A partition has the setting of its disk.
+            let text = read(".").or_else(|_| read("..")).ok()?;
+            text.trim().parse::<usize>().ok()?.checked_mul(1024)
         }
 
         fn mappings_max(&self) -> usize {

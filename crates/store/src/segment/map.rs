@@ -12,6 +12,7 @@ use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -20,6 +21,7 @@ use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 
+use super::readahead::DEVICES;
 use crate::disk::platform;
 
 /// Bytes per `MADV_WILLNEED` call. Linux caps each call at a per-device limit, by default 128 KiB or more.
@@ -33,9 +35,11 @@ pub(crate) fn map(file: &File, len: usize) -> io::Result<Bytes> {
     if len == 0 {
         return Ok(Bytes::new());
     }
-    if file.metadata()?.len() < len as u64 {
+    let metadata = file.metadata()?;
+    if metadata.len() < len as u64 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    DEVICES.add(metadata.dev(), |device| platform().readahead_bytes(device));
     HANDLER.get_or_init(install);
     let mut options = MmapOptions::new();
     options.len(len);

@@ -219,7 +219,8 @@ impl Segment {
     /// Counts the record of `bytes` in `slot`, at offset `at`, as read. Prefetches for a sequential reader, and releases
     /// the resident pages once enough has been read.
     fn record_read(&self, slot: usize, at: usize, bytes: usize) {
-        if let Some(ahead) = self.readahead.on_read(at..at + bytes)
+        if readahead::DEVICES.need_prefetching()
+            && let Some(ahead) = self.readahead.on_read(at..at + bytes)
             && let Some(mut content) = self.data.plain()
         {
             // The rest of the file may still be written.

@@ -2,8 +2,8 @@
 //! 1 ms of latency a reader would block its thread for a millisecond after every 128 KiB.
 
 use std::ops::Range;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 /// Largest distance from the previous read at which a read is sequential. Readers skip filtered and deleted records.
 const GAP_BYTES_MAX: usize = 64 * 1024;
@@ -11,6 +11,38 @@ const GAP_BYTES_MAX: usize = 64 * 1024;
 const RUN_BYTES_MIN: usize = 256 * 1024;
 /// How far to read ahead. The journal's syncs may queue behind these reads.
 const WINDOW_BYTES: usize = 1024 * 1024;
+/// With a window of this size, readahead is left to the kernel, which needs less CPU time for it.
+const KERNEL_WINDOW_BYTES_MIN: usize = WINDOW_BYTES / 2;
+
+/// The devices of all files that this process has mapped. There is usually one.
+pub(super) static DEVICES: Devices = Devices::new();
+
+/// Tracks whether any device has a small or unknown readahead window.
+pub(super) struct Devices {
+    last: AtomicU64,
+    has_small_window: AtomicBool,
+}
+
+impl Devices {
+    const fn new() -> Self {
+        Self {
+            last: AtomicU64::new(u64::MAX),
+            has_small_window: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn add(&self, device: u64, window_bytes: impl FnOnce(u64) -> Option<usize>) {
+        if self.last.swap(device, Relaxed) != device
+            && window_bytes(device).is_none_or(|bytes| bytes < KERNEL_WINDOW_BYTES_MIN)
+        {
+            self.has_small_window.store(true, Relaxed);
+        }
+    }
+
+    pub(super) fn need_prefetching(&self) -> bool {
+        self.has_small_window.load(Relaxed)
+    }
+}
 
 /// The current run of sequential reads in a file. Concurrent readers can only cause a useless or a missed hint.
 #[derive(Debug, Default)]
@@ -44,6 +76,19 @@ mod tests {
     use super::*;
 
     const FILE_BYTES: usize = 16 << 20;
+
+    #[test]
+    fn one_small_or_unknown_window_enables_prefetching() {
+        for window in [Some(128 << 10), None] {
+            let devices = Devices::new();
+            devices.add(1, |_| Some(512 << 10));
+            devices.add(1, |_| panic!("the window is known"));
+            assert!(!devices.need_prefetching());
+            devices.add(2, |_| window);
+            devices.add(1, |_| Some(512 << 10));
+            assert!(devices.need_prefetching());
+        }
+    }
 
     #[test]
     fn sequential_reads_are_prefetched_once() {

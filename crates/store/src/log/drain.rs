@@ -83,6 +83,8 @@ pub(super) struct Jobs {
     pub(super) faults: u64,
     /// Whether the owner expects nobody to read new messages.
     pub(super) is_unread: bool,
+    /// Whether the tail has filled up since the stream was last idle.
+    pub(super) is_filling: bool,
     pub(super) links: link::Links,
 }
 
@@ -222,12 +224,13 @@ impl StreamLog {
         let segment = self.segments.iter().find(|s| s.id() == job.segment);
         let file = segment.and_then(|s| s.file.clone());
         let collected = segment.map(|s| Arc::clone(&s.collected)).unwrap_or_default();
+        // A removal reads its message.
+        let is_unread = self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint;
         let records = NewRecords {
             at: job.at,
             parts: job.layout.parts.clone(),
             count: job.layout.count,
-            // A removal reads its message.
-            is_unread: self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint,
+            is_unread_bulk: is_unread && self.jobs.is_filling,
             source: job.source.clone(),
         };
         let cap = self.segment_bytes + DRAIN_BYTES;

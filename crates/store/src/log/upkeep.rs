@@ -24,6 +24,7 @@ impl StreamLog {
         // Verify before draining more. Otherwise, under constant traffic, the growing segment would never be checked.
         self.verify_some(now_ns);
         let idle = now_ns.saturating_sub(self.last_append_ns) > DRAIN_IDLE_NS;
+        self.jobs.is_filling &= !idle;
         let must_defer_writes = self.must_defer_writes();
         let large = self.undrained.bytes() >= DRAIN_BYTES && self.has_unassigned();
         if idle && self.needs_idle_drain() && !must_defer_writes {

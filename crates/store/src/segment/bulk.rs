@@ -29,7 +29,7 @@ impl Default for BulkWriter {
 }
 
 impl BulkWriter {
-    /// Writes `parts`, of `total` bytes, at `at`; `may_bypass` allows direct I/O. Returns whether it was used.
+    /// Writes `parts`, of `total` bytes, at `at`; `may_bypass` allows direct I/O.
     pub(super) fn write(
         &self,
         file: &dyn DiskFile,
@@ -37,9 +37,9 @@ impl BulkWriter {
         total: u64,
         may_bypass: bool,
         at: u64,
-    ) -> io::Result<bool> {
+    ) -> io::Result<()> {
         if total < BULK_BYTES_MIN || !may_bypass {
-            return write_plain(file, parts, at).map(|()| false);
+            return write_plain(file, parts, at);
         }
         let write_bytes = if total < BEHIND_BYTES {
             SHORT_WRITE_BYTES
@@ -48,8 +48,7 @@ impl BulkWriter {
         };
         self.0
             .lock()
-            .write(file, at, parts.iter().map(Bytes::as_ref), write_bytes)?;
-        Ok(true)
+            .write(file, at, parts.iter().map(Bytes::as_ref), write_bytes)
     }
 }
 

@@ -117,8 +117,8 @@ pub(crate) struct NewRecords {
     /// The encoded records; a part may hold several.
     pub(crate) parts: Vec<Bytes>,
     pub(crate) count: usize,
-    /// Whether nobody is likely to read them.
-    pub(crate) is_unread: bool,
+    /// Whether many more records are likely to follow, and nobody is likely to read them.
+    pub(crate) is_unread_bulk: bool,
     /// The journal file that has the records at the same offsets.
     pub(crate) source: Option<Arc<LinkableFile>>,
 }
@@ -172,9 +172,13 @@ pub(crate) fn append(
             other => other?,
         }
     }
-    let bulk = &target.pool.bulk;
-    let is_direct = bulk.write(file.as_ref(), parts, total, large || records.is_unread, at)?;
-    if large || is_direct {
+    // Unless all subjects are collected, sealing reads the records, so they should stay in the page cache.
+    let may_bypass = large || records.is_unread_bulk && collected.is_complete(at);
+    target
+        .pool
+        .bulk
+        .write(file.as_ref(), parts, total, may_bypass, at)?;
+    if may_bypass {
         collected.add(target.id.base, at, parts, large);
     } else {
         collected.abandon();
@@ -448,5 +452,56 @@ fn scan_run(run: &[u8], start: u64, base: Seq, offsets: &mut Vec<u32>) {
             offsets.push(u32::try_from(start + at as u64).unwrap_or(HOLE));
         }
         at += view.stride();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{BatchBuilder, NewRecord};
+
+    /// Checkpoints and the boundaries of segments cause short writes between the long ones.
+    #[test]
+    fn short_writes_of_unread_records_keep_the_collected_subjects() {
+        let target = Target {
+            disk: Arc::new(SimDisk::default()),
+            dir: "/s".into(),
+            id: SegmentId {
+                base: Seq(1),
+                generation: 0,
+            },
+            pool: Arc::default(),
+            compress: false,
+        };
+        target.disk.create_dir_all(&target.dir).unwrap();
+        let (collected, mut at) = (CollectedSubjects::default(), RECORDS_AT);
+        for (seqs, is_unread_bulk) in [
+            (1..5, true),
+            (5..5000, true),
+            (5000..5005, true),
+            (5005..5009, false),
+        ] {
+            let mut builder = BatchBuilder::default();
+            for seq in seqs {
+                assert!(builder.push(&NewRecord {
+                    seq: Seq(seq),
+                    subject: b"s",
+                    payload: &[7; 100],
+                    ..NewRecord::default()
+                }));
+            }
+            let batch = builder.finish();
+            let records = NewRecords {
+                at,
+                parts: vec![batch.body.clone()],
+                count: batch.count as usize,
+                is_unread_bulk,
+                source: None,
+            };
+            append(&target, None, None, &collected, &records, u64::MAX).unwrap();
+            at += batch.body.len() as u64;
+            assert_eq!(collected.is_complete(at), is_unread_bulk);
+        }
     }
 }

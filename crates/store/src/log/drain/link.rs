@@ -10,7 +10,7 @@ use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::linkable::{FRAMES_AT, record_spans};
 use crate::journal::{Erasure, Journal, Records, Scope};
 use crate::log::checkpoint::Erase;
-use crate::log::{LARGE_TAIL_BYTES_MAX, Storage, StreamLog};
+use crate::log::{DRAIN_BYTES, LARGE_TAIL_BYTES_MAX, Storage, StreamLog};
 use crate::segment::write::Target;
 use crate::segment::{Segment, linked};
 
@@ -49,6 +49,7 @@ impl StreamLog {
     /// Like [`Self::assign_tail`], but leaves records that the journal is about to sync to a linkable file, while they
     /// need little memory. A replica may apply entries before they are durable locally.
     pub(crate) fn assign_durable(&mut self) {
+        self.jobs.is_filling = self.undrained.bytes() >= DRAIN_BYTES;
         let may_wait = self.storage == Storage::File && !self.share.is_over();
         while self.tail_assigned < self.tail.len() {
             // Ask first: a sync may publish the locations at any moment.

@@ -204,6 +204,11 @@ impl CollectedSubjects {
         }
     }
 
+    /// Whether all records before the offset `end` were added.
+    pub(crate) fn is_complete(&self, end: u64) -> bool {
+        self.0.lock().end == end
+    }
+
     /// Stops collecting and frees the subjects, because later records will not be added.
     pub(crate) fn abandon(&self) {
         *self.0.lock() = Progress {

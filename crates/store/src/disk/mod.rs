@@ -175,7 +175,7 @@ pub trait DiskFile: Send + Sync + Debug {
     /// # Errors
     /// On an I/O error.
     fn fill(&self, len: u64) -> io::Result<()> {
-        fill_paced(self, len, || ())
+        fill_paced(self, len, || Ok(()))
     }
 
     /// Maps the first `len` bytes for reading. Later writes below `len` are visible in the mapping. The file must never
@@ -186,11 +186,11 @@ pub trait DiskFile: Send + Sync + Debug {
     fn map(&self, len: usize) -> io::Result<Bytes>;
 }
 
-/// Like [`DiskFile::fill`], and calls `pause` after each write of [`FILL_BYTES`].
+/// Like [`DiskFile::fill`], and calls `pause` after each write of [`FILL_BYTES`]. Stops if that fails.
 pub(crate) fn fill_paced(
     file: &(impl DiskFile + ?Sized),
     len: u64,
-    mut pause: impl FnMut(),
+    mut pause: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let mut at = file.len()?;
     let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
@@ -206,7 +206,7 @@ pub(crate) fn fill_paced(
             file.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
         }
         at += n as u64;
-        pause();
+        pause()?;
     }
     Ok(())
 }

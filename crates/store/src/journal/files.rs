@@ -224,6 +224,7 @@ impl Files {
 
     /// Removes the preallocated next file. On a full disk, segments need its space: without them no journal file is freed.
     pub(crate) fn drop_next(&mut self) {
+        self.preallocator.cancel();
         // The outcome does not matter, since the file is created again when needed.
         let _unused = self.await_prepared();
         // After a failed rollover `NEWEST` may name the file, and recovery would report it as lost.
@@ -265,9 +266,9 @@ impl Files {
         self.preallocator.was_requested(id)
     }
 
-    /// Whether a preallocation has ended, so that [`Self::create`] would not wait for it.
-    pub(super) fn is_next_ready(&self) -> bool {
-        self.next.is_some() || self.preallocator.is_finished()
+    /// Whether a preallocation has succeeded, so that [`Self::create`] would not wait for it.
+    pub(super) fn is_next_ready(&mut self) -> bool {
+        self.next.is_some() || self.preallocator.is_ready()
     }
 
     /// Waits for the preallocation of the next file.

@@ -267,20 +267,7 @@ impl Writer {
         }
         self.direct_write_time = direct_since.map_or(Duration::ZERO, |since| since.elapsed());
         current.record_round(frames, &layout, size, self.settings.file_bytes);
-        let (file_bytes, clock) = (self.settings.file_bytes, || {
-            (!self.settings.is_stepped).then(Instant::now)
-        });
-        // While space is low no file is preallocated, since segments need the space more.
-        if let Some(spread) = current.fill_rate.advance(current.at, file_bytes, clock)
-            && !self.shared.low.load(Ordering::Relaxed)
-        {
-            let (mostly_large, linkable) = (current.large > current.at / 2, self.next_owner().is_some());
-            self.files
-                .prepare(self.next_file, file_bytes, mostly_large, linkable, spread);
-            if self.settings.is_stepped {
-                let _ignored = self.files.await_prepared();
-            }
-        }
+        self.preallocate_if_due();
         if !layout.replica_frames.is_empty() {
             self.record_replica_frames(frames, &layout);
         }
@@ -328,13 +315,13 @@ impl Writer {
     /// commands stay in the current file.
     fn ensure_file(&mut self, frames: &[Entry], bytes: u64, commands: bool) -> Result<(), AppendError> {
         let spare = if commands { 0 } else { self.command_bytes() };
+        let is_next_ready = self.files.is_next_ready();
         let has_header = |c: &CurrentFile| c.reader.is_some() || !self.needs_replica_header;
         // Growing makes a sync wait for zeros and for the new length. So a file never grows beyond its configured size,
         // or once the next one is ready.
         let has_room = |c: &CurrentFile| {
             let end = c.at + bytes + spare;
-            c.at <= FRAMES_AT
-                || end <= self.settings.file_bytes && (end <= c.reserved || !self.files.is_next_ready())
+            c.at <= FRAMES_AT || end <= self.settings.file_bytes && (end <= c.reserved || !is_next_ready)
         };
         let fits = |c: &CurrentFile| has_header(c) && has_room(c) && c.accepts(frames);
         if !self.current.as_ref().is_some_and(fits) {

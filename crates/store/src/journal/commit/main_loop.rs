@@ -101,7 +101,7 @@ impl Writer {
         }
         if work.stop {
             self.write_marker();
-            // A poisoned journal must not change the disk.
+            // After a failed sync, `NEWEST` on disk may name the next file.
             if self.shared.poison().is_none() {
                 self.files.drop_next();
             }

@@ -12,6 +12,10 @@ use super::CreateError;
 use super::contents::FileContents;
 use crate::disk::{Disk, DiskFile, FILL_BYTES, fill_paced};
 
+/// Tells the preallocation thread to stop zero-filling.
+#[derive(Debug)]
+struct Cancel;
+
 /// The file to preallocate.
 #[derive(Debug)]
 pub(crate) struct FileSpec {
@@ -25,15 +29,16 @@ pub(crate) struct FileSpec {
 }
 
 impl FileSpec {
-    /// Extends `file` to its full size. Zero-filling is throttled until the sender of `unhurried` is dropped.
-    fn allocate(&self, file: &dyn DiskFile, unhurried: &Receiver<()>) -> io::Result<()> {
+    /// Extends `file` to its full size. Zero-filling is throttled until the sender of `control` is dropped.
+    fn allocate(&self, file: &dyn DiskFile, control: &Receiver<Cancel>) -> io::Result<()> {
         if self.large {
             return file.reserve(self.bytes);
         }
         let writes = self.bytes.div_ceil(FILL_BYTES as u64).max(1);
         let pause = self.spread / u32::try_from(writes).unwrap_or(u32::MAX);
-        fill_paced(file, self.bytes, || {
-            let _hurried = unhurried.recv_timeout(pause);
+        fill_paced(file, self.bytes, || match control.recv_timeout(pause) {
+            Ok(Cancel) => Err(io::ErrorKind::Interrupted.into()),
+            Err(_) => Ok(()),
         })
     }
 }
@@ -79,7 +84,9 @@ pub(crate) enum Prepared {
 #[derive(Debug, Default)]
 pub(crate) struct Preallocator {
     /// The preallocation thread, and a sender that is dropped to stop throttling its writes.
-    thread: Option<(JoinHandle<Prepared>, SyncSender<()>)>,
+    thread: Option<(JoinHandle<Prepared>, SyncSender<Cancel>)>,
+    /// The result of a thread that has been joined.
+    result: Option<Prepared>,
     /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,
 }
@@ -94,30 +101,44 @@ impl Preallocator {
     pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, spec: FileSpec, source: Source) {
         self.tried = Some(spec.id);
         let (disk, dir) = (Arc::clone(disk), dir.to_owned());
-        let (patience, unhurried) = sync_channel(0);
+        let (sender, control) = sync_channel(1);
         let make = move || match source {
-            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, &unhurried, spare),
-            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec, &unhurried) {
+            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, &control, spare),
+            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec, &control) {
                 Ok(ready) => Prepared::Ready(ready),
                 Err(error) => Prepared::Failed(error, None),
             },
         };
         // If the thread cannot start, the file is created when needed.
         let thread = std::thread::Builder::new().name("journal-next".into());
-        self.thread = thread.spawn(make).ok().map(|thread| (thread, patience));
+        self.thread = thread.spawn(make).ok().map(|thread| (thread, sender));
     }
 
-    /// Whether [`Self::finish`] would return a result at once.
-    pub(super) fn is_finished(&self) -> bool {
-        self.thread
+    /// Whether [`Self::finish`] would return a file at once.
+    pub(super) fn is_ready(&mut self) -> bool {
+        if self
+            .thread
             .as_ref()
             .is_some_and(|(thread, _)| thread.is_finished())
+        {
+            self.result = self.finish();
+        }
+        matches!(self.result, Some(Prepared::Ready(_)))
+    }
+
+    /// Ends zero-filling early. [`Self::finish`] may still return a file.
+    pub(super) fn cancel(&self) {
+        if let Some((_, sender)) = &self.thread {
+            let _already_ended = sender.try_send(Cancel);
+        }
     }
 
     /// Waits for the file.
     pub(super) fn finish(&mut self) -> Option<Prepared> {
-        let (thread, patience) = self.thread.take()?;
-        drop(patience);
+        let Some((thread, sender)) = self.thread.take() else {
+            return self.result.take();
+        };
+        drop(sender);
         let prepared = thread.join();
         // After a panic, which is logged, the file is created when needed.
         prepared.ok()
@@ -131,7 +152,13 @@ impl Drop for Preallocator {
     }
 }
 
-fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, unhurried: &Receiver<()>, spare: Spare) -> Prepared {
+fn recycle(
+    disk: &dyn Disk,
+    dir: &Path,
+    spec: &FileSpec,
+    control: &Receiver<Cancel>,
+    spare: Spare,
+) -> Prepared {
     let Spare { path, id, contents } = spare;
     if let Err(error) = disk.rename(&path, &spec.path) {
         return Prepared::Failed(CreateError::Write(error), Some((id, contents)));
@@ -147,7 +174,7 @@ fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, unhurried: &Receiver<()
     };
     if file.len().is_ok_and(|len| len < spec.bytes) {
         // A shorter file is used as it is if the disk is full.
-        let _best_effort = spec.allocate(file.as_ref(), unhurried);
+        let _best_effort = spec.allocate(file.as_ref(), control);
         if let Err(error) = file.sync_data() {
             // As in `create_fresh`. A file that stays must remain known, since secure erases have to find it.
             let kept = disk.remove(&spec.path).is_err().then_some((id, contents));
@@ -166,12 +193,10 @@ fn create_fresh(
     disk: &dyn Disk,
     dir: &Path,
     spec: &FileSpec,
-    unhurried: &Receiver<()>,
+    control: &Receiver<Cancel>,
 ) -> Result<Ready, CreateError> {
     let file = disk.open(&spec.path).map_err(CreateError::Write)?;
-    let allocated = spec
-        .allocate(file.as_ref(), unhurried)
-        .map_err(CreateError::Write);
+    let allocated = spec.allocate(file.as_ref(), control).map_err(CreateError::Write);
     if let Err(error) = allocated.and_then(|()| file.sync_data().map_err(CreateError::Sync)) {
         // A full disk needs the space. After a failed sync the file may be shorter on disk than it seems, which recovery
         // would report as a loss. If removal fails, recovery removes an unused file.
@@ -189,8 +214,9 @@ fn create_fresh(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
-    use crate::disk::OsDisk;
     use crate::disk::sim::{Faults, SimDisk};
 
     #[test]
@@ -220,18 +246,36 @@ mod tests {
         assert_eq!(disk.files(), []);
     }
 
-    #[test]
-    fn waiting_for_the_file_ends_the_pauses() {
-        let (folder, disk) = (tempfile::tempdir().unwrap(), Arc::new(OsDisk) as Arc<dyn Disk>);
+    fn begin_slowly(disk: &SimDisk) -> Preallocator {
+        let (dir, mut preallocator) = (Path::new("/s"), Preallocator::default());
         let spec = FileSpec {
             id: 2,
-            path: folder.path().join("next"),
+            path: dir.join("next"),
             bytes: 3 * FILL_BYTES as u64 + 100,
             large: false,
             spread: Duration::from_secs(600),
         };
-        let (mut preallocator, began) = (Preallocator::default(), std::time::Instant::now());
-        preallocator.begin(&disk, folder.path(), spec, Source::Fresh);
+        disk.create_dir_all(dir).unwrap();
+        preallocator.begin(&(Arc::new(disk.clone()) as _), dir, spec, Source::Fresh);
+        preallocator
+    }
+
+    #[test]
+    fn a_cancelled_file_is_removed_and_never_ready() {
+        let (disk, since) = (SimDisk::default(), Instant::now());
+        let mut preallocator = begin_slowly(&disk);
+        preallocator.cancel();
+        while preallocator.thread.is_some() {
+            assert!(!preallocator.is_ready() && since.elapsed() < Duration::from_secs(60));
+            std::thread::yield_now();
+        }
+        assert!(matches!(preallocator.finish(), Some(Prepared::Failed(..))));
+        assert_eq!(disk.files(), []);
+    }
+
+    #[test]
+    fn waiting_for_the_file_ends_the_pauses() {
+        let (began, mut preallocator) = (Instant::now(), begin_slowly(&SimDisk::default()));
         let Some(Prepared::Ready(ready)) = preallocator.finish() else {
             panic!("the file was not preallocated");
         };

@@ -1,13 +1,15 @@
-//! Preallocates a file while the journal is idle after a start. The first file is created empty, so that the start is
-//! fast, but commits then wait whenever it grows. With the next file ready, the journal rolls over instead.
+//! Decides when to preallocate the next file: as the current one fills, and at the first pause after a start. The first
+//! file is created empty, so that the start is fast, but commits then wait whenever it grows. With the next file ready,
+//! the journal rolls over instead.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::journal::writer::Writer;
 
-/// How long the journal must be idle first. The zeros are spread over as much time.
+/// Idle time before a preallocation, and also the duration of its throttled zero-fill.
 const IDLE_TIME: Duration = Duration::from_millis(250);
-/// Minimum free space, in journal files. On a smaller disk the space matters more than the latency.
+/// Minimum free space for preallocating while idle, in journal files. On a smaller disk the space matters more than the latency.
 const FREE_FILES_MIN: u64 = 64;
 
 impl Writer {
@@ -19,11 +21,35 @@ impl Writer {
 
     /// Starts preallocating the next file, if there is plenty of space.
     pub(super) fn preallocate_idle(&mut self) {
-        let file_bytes = self.settings.file_bytes;
-        let wanted = file_bytes.saturating_mul(FREE_FILES_MIN);
+        let wanted = self.settings.file_bytes.saturating_mul(FREE_FILES_MIN);
         if self.shared.poison().is_none() && self.free_space.free(wanted) >= wanted {
-            self.files
-                .prepare(self.next_file, file_bytes, false, false, IDLE_TIME);
+            self.preallocate(IDLE_TIME);
+        }
+    }
+
+    /// Starts preallocating the next file if the current one will soon be full.
+    pub(in crate::journal) fn preallocate_if_due(&mut self) {
+        let clock = || (!self.settings.is_stepped).then(Instant::now);
+        if let Some(current) = &mut self.current
+            && let Some(spread) = current
+                .fill_rate
+                .advance(current.at, self.settings.file_bytes, clock)
+        {
+            self.preallocate(spread);
+        }
+    }
+
+    fn preallocate(&mut self, spread: Duration) {
+        // While space is low, segments need it more.
+        if self.shared.low.load(Ordering::Relaxed) {
+            return;
+        }
+        let mostly_large = self.current.as_ref().is_some_and(|c| c.large > c.at / 2);
+        let (file_bytes, linkable) = (self.settings.file_bytes, self.next_owner().is_some());
+        self.files
+            .prepare(self.next_file, file_bytes, mostly_large, linkable, spread);
+        if self.settings.is_stepped {
+            let _ignored = self.files.await_prepared();
         }
     }
 }

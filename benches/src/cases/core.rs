@@ -128,6 +128,7 @@ fn through(
     batch: &Batch,
     wires: Vec<Wire>,
     copies: u64,
+    lead_bytes_max: Option<u64>,
 ) -> Result<Sample> {
     let tally = Arc::new(Tally::default());
     let meter = Meter::start(server);
@@ -138,8 +139,10 @@ fn through(
     let sending: Vec<_> = (0..publishers)
         .map(|_| {
             let (tally, len) = (Arc::clone(&tally), batch.delivered_len);
-            let is_ahead =
-                move |sent| sent * len > tally.came.load(Ordering::Relaxed) / copies + LEAD_BYTES_MAX;
+            let is_ahead = move |sent| {
+                lead_bytes_max
+                    .is_some_and(|max| sent * len > tally.came.load(Ordering::Relaxed) / copies + max)
+            };
             publisher(server.address, *load, batch.bytes.clone(), batch.count, is_ahead)
         })
         .collect();
@@ -155,7 +158,7 @@ fn through(
 pub(super) fn fan_out(server: &Server, load: &Load, receivers: usize, size: usize) -> Result<Sample> {
     let batch = batch("bench.one", (batch_of(size) / receivers).max(1), size);
     let wires = subscribers(server, receivers, "SUB bench.one 1\r\n")?;
-    through(server, load, 1, &batch, wires, receivers as u64)
+    through(server, load, 1, &batch, wires, receivers as u64, None)
 }
 
 /// Publishes messages of `size` on `server` and receives them on `other`, which is linked to it.
@@ -173,7 +176,7 @@ pub(super) fn fan_out_from(server: &Server, other: &Server, load: &Load, size: u
     }
     while wires[0].take()? > 0 {}
     let batch = batch("bench.one", batch_of(size), size);
-    through(server, load, 1, &batch, wires, 1).with_context(|| other.log())
+    through(server, load, 1, &batch, wires, 1, Some(LEAD_BYTES_MAX)).with_context(|| other.log())
 }
 
 /// `publishers` send to one queue group of `members`.
@@ -186,7 +189,7 @@ pub(super) fn queue(
 ) -> Result<Sample> {
     let batch = batch("bench.queue", batch_of(size), size);
     let wires = subscribers(server, members, "SUB bench.queue workers 1\r\n")?;
-    through(server, load, publishers, &batch, wires, 1)
+    through(server, load, publishers, &batch, wires, 1, None)
 }
 
 /// Publishes to more distinct subjects than a match cache holds, with one wildcard subscriber.
@@ -198,7 +201,7 @@ pub(super) fn many_subjects(server: &Server, load: &Load, count: usize) -> Resul
         delivered_len: delivered_len(&subject(0), 16),
     };
     let wires = subscribers(server, 1, "SUB bench.*.x 1\r\n")?;
-    through(server, load, 1, &batch, wires, 1)
+    through(server, load, 1, &batch, wires, 1, None)
 }
 
 /// Creates many subscriptions on one connection, then sends one message to each. Counts both.

@@ -18,7 +18,7 @@ pub(super) const DELAY_MIN: Duration = Duration::from_millis(2);
 const DELAY_MAX: Duration = Duration::from_millis(50);
 /// The delay of entries in response times of the needed followers, which is about the number of calls that are merged.
 const MERGE_FACTOR: u32 = 32;
-/// Response times after which an expected response or entry is overdue.
+/// Timeout for an expected response or entry, as a multiple of the response time.
 const OVERDUE_FACTOR: u32 = 8;
 
 /// Returns how long entries may wait while followers that respond within `response_time` commit them.

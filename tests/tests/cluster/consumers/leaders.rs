@@ -333,8 +333,11 @@ fn requests_find_the_server_that_serves() -> Outcome {
             .await?;
         }
         hand_over(&client, "c", &second).await?;
-        let info = api(&client, "CONSUMER.INFO.S.c", "").await?;
-        assert_eq!(info["num_waiting"], 1, "{info}");
+        eventually("the new leader to adopt the request", SOON, || async {
+            let info = api(&client, "CONSUMER.INFO.S.c", "").await?;
+            Ok((info["num_waiting"] == 1).then_some(()))
+        })
+        .await?;
         let list = api(&client, "CONSUMER.LIST.S", "").await?;
         let leaders: Vec<_> = list["consumers"]
             .as_array()
@@ -356,6 +359,8 @@ fn requests_find_the_server_that_serves() -> Outcome {
         }
         let none = api(&client, "CONSUMER.LEADER.STEPDOWN.S.none", "").await?;
         assert_eq!(none["error"]["err_code"], 10014);
+        // The waiting request would compete for the messages after the reset.
+        waiting.unsubscribe().await?;
         let reset = api(&client, "CONSUMER.RESET.S.c", r#"{"seq":3}"#).await?;
         assert_eq!(reset["reset_seq"], 3, "{reset}");
         let consumer = find_consumer(&servers[0], "c").await?;

@@ -49,6 +49,7 @@ pub(super) struct DrainJob {
 
 /// Background work in progress.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Jobs {
     pub(super) draining: VecDeque<DrainJob>,
     /// Number of failed writes in `draining`: no checkpoint may cover them.

@@ -37,6 +37,7 @@ use tokio::io::{Interest as Readiness, Ready};
 use tokio::time::timeout;
 
 use crate::broker::Broker;
+use crate::conn::flush::flush_now;
 use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Count;
@@ -184,9 +185,7 @@ impl ServerLink {
     }
 
     pub fn flush(&self) {
-        if self.conn.outbound.flush(&self.conn.io) == Flushed::Failed {
-            self.conn.close(CloseReason::WriteError);
-        }
+        flush_now(&self.conn);
     }
 
     pub(crate) fn refuse(&self, refused: Refused) {

@@ -62,7 +62,8 @@ fn flush_batch(batch: &Batch) {
     }
 }
 
-fn flush_now(conn: &Conn) {
+/// Writes the queued output of `conn`, and closes it if that fails.
+pub(crate) fn flush_now(conn: &Conn) {
     if conn.outbound.flush(&conn.io) == Flushed::Failed {
         conn.close(CloseReason::WriteError);
     }

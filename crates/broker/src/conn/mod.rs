@@ -21,7 +21,7 @@ use natterjack_auth::jwt::Admission;
 use natterjack_auth::jwt::callout::Approval;
 use natterjack_jsapi::GoTime;
 use natterjack_net::socket::io::Io;
-use natterjack_net::socket::write::{Flushed, Outbound, Parts, Queued};
+use natterjack_net::socket::write::{Outbound, Parts, Queued};
 use natterjack_net::{clock, log};
 use natterjack_proto::{Connect, Info};
 use parking_lot::Mutex;
@@ -460,9 +460,8 @@ impl Conn {
     pub fn send_async_info(&self, info: &Info) {
         let mut out = Vec::new();
         info.encode(&mut out);
-        let claimed = self.outbound.queue_protocol(&out) == Queued::Claimed;
-        if claimed && self.outbound.flush(&self.io) == Flushed::Failed {
-            self.close(CloseReason::WriteError);
+        if self.outbound.queue_protocol(&out) == Queued::Claimed {
+            flush::flush_now(self);
         }
     }
 

@@ -234,7 +234,8 @@ impl Dispatcher {
         self.stalled.take()
     }
 
-    /// Flushes each scheduled connection, and adds the local counts to the shared counters.
+    /// Flushes each scheduled connection, and adds the local counts to the shared counters. A write to another server may
+    /// be deferred until this thread's other ready tasks have run.
     pub fn flush(&mut self) {
         for other in &mut self.other_accounts {
             other.flush();

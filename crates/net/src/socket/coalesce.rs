@@ -2,11 +2,11 @@
 
 /// Flush requests that follow each other within this time form a burst.
 const BURST_GAP_NS: u64 = 50_000;
-/// Number of further requests, in a burst or in the last deferred write, from which deferring pays.
+/// A write is deferred after this many requests in a burst, or if this many joined the previous deferred write.
 const REQUESTS_MIN: u8 = 3;
 /// Backlog that is written at once, since the system call is then a small part of the cost.
 const BYTES_MAX: usize = 16 * 1024;
-/// Age from which a request no longer waits for a deferred write, whose thread may be busy or blocked.
+/// Timeout of a deferred write, whose thread may be busy or blocked. The next request then flushes by itself.
 const DELAY_NS_MAX: u64 = 300_000;
 
 /// When a requested flush happens.

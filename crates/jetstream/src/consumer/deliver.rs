@@ -50,7 +50,7 @@ pub(crate) enum StopReason {
     Budget,
 }
 
-/// What may still be delivered. The last message may exceed `bytes`.
+/// Remaining messages and bytes of a delivery. The last message may exceed `bytes`.
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub(super) messages: usize,
@@ -71,7 +71,8 @@ pub(crate) struct Scratch {
 }
 
 impl Consumer {
-    /// Delivers messages until `budget` is spent. Also returns the messages that delivery released (`ack_policy: none`).
+    /// Delivers messages until `budget` is spent. Also returns the messages that count as acknowledged once delivered
+    /// (`ack_policy: none`).
     pub(crate) fn deliver(
         &mut self,
         now: Now,

@@ -87,11 +87,12 @@ impl Consumers {
             consumer.is_repairable = self.has_replicas;
             consumer.repair_wait.take_if(|_| store.state().lost_msgs == 0);
             consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
-            let after_turn = left.messages.saturating_sub(TURN_MESSAGES);
-            left.messages -= after_turn;
-            let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut left);
+            let messages = left.messages.min(TURN_MESSAGES);
+            let mut turn = Budget { messages, ..left };
+            let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);
             released.extend(newly_released);
-            left.messages += after_turn;
+            left.messages -= messages - turn.messages;
+            left.bytes = turn.bytes;
             if stopped == StopReason::Budget {
                 consumer.runnable = true;
             }

@@ -14,7 +14,7 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 /// With a window of this size, readahead is left to the kernel, which needs less CPU time for it.
 const KERNEL_WINDOW_BYTES_MIN: usize = WINDOW_BYTES / 2;
 
-/// The devices of all files that this process has mapped. There is usually one.
+/// Process-wide, since `Disk` hides which device a store is on, and a needless prefetch is harmless.
 pub(super) static DEVICES: Devices = Devices::new();
 
 /// Tracks whether any device has a small or unknown readahead window.

@@ -41,7 +41,7 @@ impl Writer {
 
     fn preallocate(&mut self, spread: Duration) {
         // While space is low, segments need it more.
-        if self.shared.low.load(Ordering::Relaxed) {
+        if self.shared.low.load(Ordering::Relaxed) || self.files.was_requested(self.next_file) {
             return;
         }
         let mostly_large = self.current.as_ref().is_some_and(|c| c.large > c.at / 2);

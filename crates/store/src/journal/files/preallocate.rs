@@ -217,6 +217,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
+    use crate::disk::OsDisk;
     use crate::disk::sim::{Faults, SimDisk};
 
     #[test]
@@ -246,8 +247,8 @@ mod tests {
         assert_eq!(disk.files(), []);
     }
 
-    fn begin_slowly(disk: &SimDisk) -> Preallocator {
-        let (dir, mut preallocator) = (Path::new("/s"), Preallocator::default());
+    fn begin_slowly(disk: impl Disk + 'static, dir: &Path) -> Preallocator {
+        let mut preallocator = Preallocator::default();
         let spec = FileSpec {
             id: 2,
             path: dir.join("next"),
@@ -256,14 +257,14 @@ mod tests {
             spread: Duration::from_secs(600),
         };
         disk.create_dir_all(dir).unwrap();
-        preallocator.begin(&(Arc::new(disk.clone()) as _), dir, spec, Source::Fresh);
+        preallocator.begin(&(Arc::new(disk) as _), dir, spec, Source::Fresh);
         preallocator
     }
 
     #[test]
     fn a_cancelled_file_is_removed_and_never_ready() {
         let (disk, since) = (SimDisk::default(), Instant::now());
-        let mut preallocator = begin_slowly(&disk);
+        let mut preallocator = begin_slowly(disk.clone(), Path::new("/s"));
         preallocator.cancel();
         while preallocator.thread.is_some() {
             assert!(!preallocator.is_ready() && since.elapsed() < Duration::from_secs(60));
@@ -275,7 +276,8 @@ mod tests {
 
     #[test]
     fn waiting_for_the_file_ends_the_pauses() {
-        let (began, mut preallocator) = (Instant::now(), begin_slowly(&SimDisk::default()));
+        let folder = tempfile::tempdir().unwrap();
+        let (began, mut preallocator) = (Instant::now(), begin_slowly(OsDisk, folder.path()));
         let Some(Prepared::Ready(ready)) = preallocator.finish() else {
             panic!("the file was not preallocated");
         };

@@ -153,10 +153,7 @@ impl Writer {
         if let Some(why) = self.shared.poison() {
             return fail(pending, &AppendError::Poisoned(why));
         }
-        let mut round = Round::default();
-        for item in pending {
-            round.push(item);
-        }
+        let mut round = Round::new(pending);
         let must_sync = round.has_vote || round.sync_waiters > 0 && self.settings.sync == SyncMode::Always;
         let began = Instant::now();
         let outcome = match self.write_round(&round.frames, must_sync) {

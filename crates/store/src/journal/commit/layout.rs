@@ -52,6 +52,11 @@ impl Layout {
     /// When an entry is too large for a frame.
     pub(crate) fn new(context: &FrameContext<'_>, entries: &[Entry]) -> Result<Self, AppendError> {
         let mut out = Self {
+            // One more, for the padding frame.
+            headers: Vec::with_capacity(entries.len() + 1),
+            bodies: Vec::with_capacity(entries.len() + 1),
+            entries: Vec::with_capacity(entries.len()),
+            body_offsets: Vec::with_capacity(entries.len()),
             next_lsn: context.lsn,
             ..Self::default()
         };

@@ -44,8 +44,20 @@ pub(crate) struct Waiter {
 }
 
 impl Round {
+    pub(crate) fn new(pending: Vec<Pending>) -> Self {
+        let mut round = Self {
+            frames: Vec::with_capacity(pending.len()),
+            waiters: Vec::with_capacity(pending.len()),
+            ..Self::default()
+        };
+        for item in pending {
+            round.push(item);
+        }
+        round
+    }
+
     /// Adds an entry, which is refused if it depends on a refused one.
-    pub(crate) fn push(&mut self, item: Pending) {
+    fn push(&mut self, item: Pending) {
         let is_messages = !is_command(&item.body) && item.replica.is_none();
         let is_written = item
             .refused

@@ -240,9 +240,6 @@ impl Files {
     /// With `large` (recent writes were large) the space is only reserved. With `linkable` (the file may become a segment) no
     /// file is recycled. Zero-filling is throttled to take about `spread`, and runs at full speed once the journal waits for it.
     pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool, spread: Duration) {
-        if self.preallocator.was_requested(id) {
-            return;
-        }
         let source = match self.spare.pop_if(|_| !linkable) {
             Some((id, contents)) => Source::Spare(Spare {
                 path: self.path(id),

@@ -462,7 +462,7 @@ pub(crate) fn unquoted(text: &[u8]) -> String {
 pub(crate) fn send_protocol(conn: &Conn, bytes: &[u8]) {
     if natterjack_net::log::is_trace_enabled() {
         let text = crate::conn::log_text::redacted(&String::from_utf8_lossy(bytes.trim_ascii_end()));
-        tracing::trace!("{} - ->> [{text}]", conn.label());
+        natterjack_net::trace!("{} - ->> [{text}]", conn.label());
     }
     if conn.outbound.queue_protocol(bytes) == Queued::Claimed {
         conn.outbound.wake.notify_one();

@@ -162,7 +162,7 @@ async fn open(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, incoming: Incoming, 
         Ok(Ok(service)) => service,
         // The cause was logged, unless the client just disconnected.
         Ok(Err(_)) => return,
-        Err(_) => return tracing::debug!("{address} - websocket handshake timeout"),
+        Err(_) => return natterjack_net::debug!("{address} - websocket handshake timeout"),
     };
     // A client is counted by its session from here on.
     drop(slot);

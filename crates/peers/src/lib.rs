@@ -238,7 +238,7 @@ fn disable_huge_pages() {
     if HugePages::of_system() == HugePages::Always
         && let Err(error) = platform().disable_huge_pages()
     {
-        tracing::debug!("Cannot disable transparent huge pages: {error}");
+        natterjack_net::debug!("Cannot disable transparent huge pages: {error}");
     }
 }
 

@@ -108,7 +108,7 @@ fn tick(peers: &Peers, is_due: impl Fn(u64) -> bool) -> Vec<u64> {
             campaigns += usize::from(state.elections.is_campaigning());
             if let Some(act) = act {
                 if act != ElectionAction::Beat {
-                    tracing::debug!("Group {}: {act:?}, as {status:?}", registration.group);
+                    natterjack_net::debug!("Group {}: {act:?}, as {status:?}", registration.group);
                 }
                 registration.member.act(act);
             }

@@ -125,6 +125,12 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     if found(&["dbg!"]).is_some() {
         add("print", "`dbg!`: left over".to_owned());
     }
+    if let Some(word) = found(&["tracing::debug", "tracing::trace"]) {
+        add(
+            "log",
+            format!("`{word}`: release builds drop it, use the macro of `natterjack_net`"),
+        );
+    }
     if let Some(word) = found(UNFINISHED) {
         add("unfinished", format!("`{word}`: not finished"));
     }

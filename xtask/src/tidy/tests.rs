@@ -109,6 +109,13 @@ fn unfinished_code() {
 }
 
 #[test]
+fn log_levels_that_release_builds_drop() {
+    assert_eq!(code("fn f() { tracing::debug!() }\n"), [("log", 2)]);
+    assert_eq!(code("use tracing::trace;\n"), [("log", 2)]);
+    assert_eq!(code("fn f() { natterjack_net::debug!() }\n"), []);
+}
+
+#[test]
 fn pointers_live_in_one_file() {
     let body = "//! A file.\nunsafe { f() }\n";
     assert_eq!(rules("crates/x/src/lib.rs", body), [("unsafe", 2)]);

@@ -62,7 +62,7 @@ impl Broker {
         if reason == CloseReason::StaleConnection {
             self.counters.stale_connections.fetch_add(1, Ordering::Relaxed);
         }
-        tracing::debug!("{label} - Client connection closed: {}", reason.text());
+        natterjack_net::debug!("{label} - Client connection closed: {}", reason.text());
         if conn.is_logged_in.load(Ordering::Relaxed) {
             system::on_closed(self, conn, reason);
         } else {

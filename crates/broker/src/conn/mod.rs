@@ -471,10 +471,10 @@ impl Conn {
             let line = [parts.head, parts.sid, parts.tail].concat();
             let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
             let label = self.label();
-            tracing::trace!("{label} - ->> [{text}]");
+            natterjack_net::trace!("{label} - ->> [{text}]");
             let (headers, payload) = parts.body.split_at(headers_len);
             if let Some(payload) = log::payload(headers, payload) {
-                tracing::trace!("{label} - ->> {payload}");
+                natterjack_net::trace!("{label} - ->> {payload}");
             }
         }
     }
@@ -482,7 +482,7 @@ impl Conn {
     /// Logs the removal of a subscription if protocol tracing is on.
     pub fn trace_unsubscribed(&self, sid: &[u8]) {
         if log::is_trace_enabled() {
-            tracing::trace!("{} - <-> [DELSUB {}]", self.label(), String::from_utf8_lossy(sid));
+            natterjack_net::trace!("{} - <-> [DELSUB {}]", self.label(), String::from_utf8_lossy(sid));
         }
     }
 }

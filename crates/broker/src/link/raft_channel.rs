@@ -156,7 +156,7 @@ pub(crate) async fn divert_legacy(
         .serve_legacy(connection, greeting.is_empty())
         .await
     {
-        tracing::debug!("{address} - Legacy raft connection refused: {error}");
+        natterjack_net::debug!("{address} - Legacy raft connection refused: {error}");
     }
     None
 }

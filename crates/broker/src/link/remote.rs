@@ -120,7 +120,7 @@ pub(crate) fn lookup_account(
     let account = text.and_then(|name| broker.accounts.get(name));
     if account.is_none() {
         let (name, subject) = (String::from_utf8_lossy(name), String::from_utf8_lossy(subject));
-        tracing::debug!(
+        natterjack_net::debug!(
             "{} - Unknown account {name:?} for remote subject {subject:?}",
             conn.label()
         );

@@ -19,14 +19,14 @@ pub(super) async fn handshake(
 ) -> Result<(), Failure> {
     let (label, protocol) = (conn.label(), protocol(conn));
     let side = if host.is_some() { "client" } else { "server" };
-    tracing::debug!("{label} - Starting TLS {protocol} {side} handshake");
+    natterjack_net::debug!("{label} - Starting TLS {protocol} {side} handshake");
     let result = match host {
         Some(host) => endpoint.connect_raw(conn.io.raw(stream), host).await,
         None => endpoint.accept(stream, &[]).await,
     };
     let session = result.inspect_err(|failure| {
         if let Some(detail) = failure.detail().filter(|_| conn.kind() != Kind::Leaf) {
-            tracing::debug!("{label} - {detail}");
+            natterjack_net::debug!("{label} - {detail}");
         }
         log_error(conn, failure.text(stream.local_addr().ok(), conn.address));
     })?;

@@ -245,10 +245,10 @@ impl Login {
         let label = self.conn.label();
         let peer = self.conn.io.tls().and_then(|tls| tls.peer.as_ref());
         if peer.is_some_and(|peer| peer.chain.len() > 1) {
-            tracing::debug!("{label} - Multiple peer certificates found, selecting first");
+            natterjack_net::debug!("{label} - Multiple peer certificates found, selecting first");
         }
         let Some((user, source)) = certified else { return };
-        tracing::debug!("{label} - Using {source} for auth [{user:?}]");
+        natterjack_net::debug!("{label} - Using {source} for auth [{user:?}]");
         if let Some(sent) = non_empty(&self.presented.user).filter(|sent| sent != user) {
             tracing::warn!("User {sent:?} found in connect proto, but user required from cert");
         }
@@ -326,7 +326,7 @@ impl Login {
         match denial {
             Denial::Credentials => {}
             Denial::Token(Refusal::Source(_) | Refusal::Times) => tracing::error!("{label} - {denial}"),
-            _ => tracing::debug!("{label} - {denial}"),
+            _ => natterjack_net::debug!("{label} - {denial}"),
         }
         if matches!(denial, Denial::Token(Refusal::Pinned(_))) {
             self.broker

@@ -9,14 +9,14 @@ use crate::conn::Conn;
 /// Traces a received packet, which `text` describes.
 pub fn received(conn: &Conn, text: impl FnOnce() -> String) {
     if log::is_trace_enabled() {
-        tracing::trace!("{} - <<- [{}]", conn.label(), text());
+        natterjack_net::trace!("{} - <<- [{}]", conn.label(), text());
     }
 }
 
 /// Traces a sent packet, which `text` describes.
 pub fn sent(conn: &Conn, text: impl FnOnce() -> String) {
     if log::is_trace_enabled() {
-        tracing::trace!("{} - ->> [{}]", conn.label(), text());
+        natterjack_net::trace!("{} - ->> [{}]", conn.label(), text());
     }
 }
 
@@ -61,7 +61,7 @@ pub fn received_publish(conn: &Conn, publish: &Publish<'_>) {
     let size = publish.payload.len();
     received(conn, || message(publish.topic.as_bytes(), options, size));
     if let Some(payload) = log::payload(b"", publish.payload) {
-        tracing::trace!("{} - <<- {payload}", conn.label());
+        natterjack_net::trace!("{} - <<- {payload}", conn.label());
     }
 }
 

@@ -46,7 +46,7 @@ async fn fetch(
     let mut last_error = FetchError::NoResponders;
     for url in urls {
         let display_url = url.redacted("");
-        tracing::debug!("Trying OCSP responder url [{}]", display_url.trim_matches('"'));
+        natterjack_net::debug!("Trying OCSP responder url [{}]", display_url.trim_matches('"'));
         let read = |response: Vec<u8>| {
             let answer = message::parse_response(&response, &cert, &issuer)?;
             if answer.is_signer_expired(clock::unix_s()) {

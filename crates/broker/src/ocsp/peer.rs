@@ -78,9 +78,9 @@ impl OcspState {
         let Some((path, text)) = self.cache.lock().take_unsaved() else {
             return;
         };
-        tracing::debug!("Saving OCSP peer cache [{}]", path.display());
+        natterjack_net::debug!("Saving OCSP peer cache [{}]", path.display());
         match cache::write_atomically(&path, text.as_bytes()) {
-            Ok(()) => tracing::debug!("Saved OCSP peer cache successfully ({} bytes)", text.len()),
+            Ok(()) => natterjack_net::debug!("Saved OCSP peer cache successfully ({} bytes)", text.len()),
             Err(error) => tracing::error!("Unable to save OCSP peer cache: {}: {error}", path.display()),
         }
     }
@@ -235,7 +235,7 @@ impl PeerVerifier {
             let Err(reason) = self.check_link(&broker, link, is_stapled).await else {
                 continue;
             };
-            tracing::debug!("{reason}");
+            natterjack_net::debug!("{reason}");
             let (link, peer) = (certificate_json(&link.certificate), certificate_json(peer));
             system::on_revoked_link(&broker, &link, &peer, &reason.to_string());
             system::on_revoked_peer(&broker, self.kind, &peer, rejection);
@@ -276,7 +276,7 @@ impl PeerVerifier {
         let status = parsed.status.name();
         if parsed.status == Status::Good || (parsed.status == Status::Unknown && self.options.unknown_is_good)
         {
-            tracing::debug!("OCSP verify pass for [{subject}]");
+            natterjack_net::debug!("OCSP verify pass for [{subject}]");
             return Ok(());
         }
         tracing::warn!("OCSP verify fail for [{subject}] with CA status [{status}]");

@@ -118,7 +118,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         if took > Duration::from_secs(1) {
             tracing::warn!("Account [{key}] fetch took {took:?}");
         } else {
-            tracing::debug!("Account [{key}] fetch took {took:?}");
+            natterjack_net::debug!("Account [{key}] fetch took {took:?}");
         }
         if let Err(reason) = &outcome {
             tracing::warn!("Account fetch failed: {reason}");
@@ -183,7 +183,7 @@ async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), FetchError> {
             Err(reason) if next == key => return Err(reason),
             // The import stays inactive until its exporter is loaded.
             Err(reason) => {
-                tracing::debug!("Failed to fetch exporting account [{next}]: {reason}");
+                natterjack_net::debug!("Failed to fetch exporting account [{next}]: {reason}");
                 continue;
             }
         };

@@ -115,7 +115,7 @@ fn outcome_response(broker: &Broker, account: &str, message: &str, error: Option
         result["description"] = format!("{message} - {error}").into();
         body["error"] = result;
     } else {
-        tracing::debug!("{message} - {account}");
+        natterjack_net::debug!("{message} - {account}");
         result["code"] = 200.into();
         result["message"] = message.into();
         body["data"] = result;

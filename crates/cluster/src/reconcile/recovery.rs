@@ -157,12 +157,12 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
     if decision != Decision::Wait && !confirm(node, &assigned).await {
         decision = Decision::Wait;
     }
-    tracing::debug!(
+    node.log_debug(format_args!(
         "Recovery of stream '{} > {}' on {}: {decision:?}, as {survey:?}",
         assigned.account,
         assigned.config.name,
         node.me()
-    );
+    ));
     if let Some(member) = replica.member() {
         member.permit_votes(if let Decision::Elect(last) = decision {
             Some(last)

@@ -49,9 +49,9 @@ pub fn serve_or_refuse(broker: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: 
         return;
     }
     let label = conn.label();
-    tracing::debug!("{label} - Client connection created");
+    natterjack_net::debug!("{label} - Client connection created");
     let text = ServerError::MaximumConnections.text();
-    tracing::trace!("{label} - ->> [-ERR {text}]");
+    natterjack_net::trace!("{label} - ->> [-ERR {text}]");
     tracing::error!("{label} - {text}");
     let mut out = Vec::new();
     broker.info_for(&conn, false).encode(&mut out);

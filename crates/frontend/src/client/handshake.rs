@@ -39,7 +39,7 @@ impl Task {
     /// Sends INFO before or after the TLS handshake. The connection may be closed when it returns.
     pub(super) async fn handshake(&mut self) {
         let conn = Arc::clone(&self.session.conn);
-        tracing::debug!("{} - Client connection created", conn.label());
+        natterjack_net::debug!("{} - Client connection created", conn.label());
         let config = Arc::clone(&self.session.config);
         // A WebSocket client did its TLS handshake before the upgrade request.
         let is_plain = conn.io.websocket().is_none() && !conn.is_console;
@@ -172,25 +172,25 @@ pub(crate) async fn upgrade_to_tls(
     is_tls_first: bool,
 ) -> bool {
     let label = conn.label();
-    tracing::debug!("{label} - Starting TLS client connection handshake");
+    natterjack_net::debug!("{label} - Starting TLS client connection handshake");
     let failure = match endpoint.accept(stream, buffered).await {
         Ok(session) => {
             conn.io.enable_tls(session, is_tls_first);
-            tracing::debug!("{label} - TLS handshake complete");
+            natterjack_net::debug!("{label} - TLS handshake complete");
             if let Some(tls) = conn.io.tls() {
                 let (version, cipher) = (tls.version, &tls.cipher);
-                tracing::debug!("{label} - TLS version {version}, cipher suite {cipher}");
+                natterjack_net::debug!("{label} - TLS version {version}, cipher suite {cipher}");
             }
             return true;
         }
         Err(failure) => failure,
     };
     if let Some(detail) = failure.detail() {
-        tracing::debug!("{label} - {detail}");
+        natterjack_net::debug!("{label} - {detail}");
     }
     let text = failure.text(stream.local_addr().ok(), conn.address);
     if failure.is_probe() {
-        tracing::debug!("{label} - TLS handshake error: {text}");
+        natterjack_net::debug!("{label} - TLS handshake error: {text}");
     } else {
         tracing::error!("{label} - TLS handshake error: {text}");
     }

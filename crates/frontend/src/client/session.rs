@@ -112,7 +112,7 @@ impl Session {
         if log::is_trace_enabled()
             && let Some(text) = log_text::sent(bytes)
         {
-            tracing::trace!("{} - ->> [{text}]", self.conn.label());
+            natterjack_net::trace!("{} - ->> [{text}]", self.conn.label());
         }
         if self.conn.outbound.queue_protocol(bytes) == natterjack_net::socket::write::Queued::Claimed {
             let conn = Arc::clone(&self.conn);
@@ -148,12 +148,14 @@ impl Session {
             let label = self.conn.label();
             match error {
                 ServerError::StaleConnection => {
-                    tracing::debug!("{label} - Stale Client Connection - Closing")
+                    natterjack_net::debug!("{label} - Stale Client Connection - Closing")
                 }
                 ServerError::AuthenticationTimeout
                 | ServerError::UserAuthenticationExpired
                 | ServerError::AccountAuthenticationExpired
-                | ServerError::UserAuthenticationRevoked => tracing::debug!("{label} - {}", error.text()),
+                | ServerError::UserAuthenticationRevoked => {
+                    natterjack_net::debug!("{label} - {}", error.text())
+                }
                 // These errors are logged by `on_parse_error`.
                 ServerError::UnknownProtocolOperation | ServerError::MaximumPayload => {}
                 _ => tracing::error!("{label} - {}", error.text()),
@@ -178,7 +180,7 @@ impl Session {
         if log::is_trace_enabled()
             && let Some(line) = log_text::invalid_line(error, bytes)
         {
-            tracing::trace!("{label} - <<- [{line}]");
+            natterjack_net::trace!("{label} - <<- [{line}]");
         }
         if let Some(text) = log_text::parse_error(error, bytes) {
             tracing::error!("{label} - {text}");
@@ -255,11 +257,11 @@ impl Session {
             return;
         }
         let label = self.conn.label();
-        tracing::trace!("{label} - <<- [{}]", log_text::received(op));
+        natterjack_net::trace!("{label} - <<- [{}]", log_text::received(op));
         if let ClientOp::Pub(publish) = op {
             let (headers, payload) = publish.body.split_at(publish.headers().len());
             if let Some(payload) = log::payload(headers, payload) {
-                tracing::trace!("{label} - <<- {payload}");
+                natterjack_net::trace!("{label} - <<- {payload}");
             }
         }
     }

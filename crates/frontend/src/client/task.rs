@@ -151,7 +151,7 @@ impl Task {
         match session.keepalive.on_timer(now) {
             Due::Nothing => {}
             Due::Ping => {
-                tracing::debug!("{} - Client Ping Timer", session.conn.label());
+                natterjack_net::debug!("{} - Client Ping Timer", session.conn.label());
                 session.send(encode::PING);
                 session.dispatcher.flush();
             }

@@ -127,7 +127,7 @@ impl Client {
         encode::connack(&mut out, is_resumed, encode::ACCEPTED);
         trace::connack(&conn, is_resumed, encode::ACCEPTED);
         self.login.send(&out);
-        tracing::debug!("{} - Client connected", conn.label());
+        natterjack_net::debug!("{} - Client connected", conn.label());
         if is_resumed {
             self.resume().await;
         }

@@ -50,7 +50,7 @@ impl Session {
         } else if log::is_trace_enabled()
             && let Some(text) = log_text::sent(bytes)
         {
-            tracing::trace!("{} - ->> [{text}]", self.conn.label());
+            natterjack_net::trace!("{} - ->> [{text}]", self.conn.label());
         }
     }
 

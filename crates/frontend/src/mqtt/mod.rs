@@ -132,7 +132,7 @@ pub(crate) fn admit(
         limits.write_retry,
     );
     let conn = Arc::new(conn.into_mqtt());
-    tracing::debug!("{} - Client connection created", conn.label());
+    natterjack_net::debug!("{} - Client connection created", conn.label());
     let is_lame_duck = broker.lame_duck.load(Ordering::Relaxed);
     if broker.on_opened(&conn) && !uses_reserved_fd && !is_lame_duck {
         let (owner, failed_conn) = (Arc::clone(broker), Arc::clone(&conn));

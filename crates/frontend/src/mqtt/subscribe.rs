@@ -366,7 +366,7 @@ impl Client {
             let name = config["durable_name"].as_str().unwrap_or_default();
             let endpoint = format!("CONSUMER.DELETE.{}.{name}", record::MESSAGES);
             if let Err(failure) = self.api(&endpoint, &Value::Null).await {
-                tracing::debug!(
+                natterjack_net::debug!(
                     "{} - unable to delete consumer {name:?}: {failure}",
                     self.conn.label()
                 );

@@ -158,7 +158,7 @@ impl ConsumerNames {
         for (group, names) in updates.streams {
             match names {
                 Some(names) => {
-                    tracing::debug!(
+                    natterjack_net::debug!(
                         "The leader of group {group} names {} consumers",
                         names.matches(TERMINATOR).count()
                     );

@@ -92,6 +92,10 @@ impl Node for ClusterNode {
         }
     }
 
+    fn log_debug(&self, text: std::fmt::Arguments<'_>) {
+        natterjack_net::debug!("{text}");
+    }
+
     fn poll(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.monitor.poll(self))
     }

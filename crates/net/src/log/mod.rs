@@ -3,6 +3,7 @@
 
 mod file;
 mod syslog;
+pub mod verbose;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -149,7 +150,6 @@ pub fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), 
     logger.settings.store(Arc::new(settings.clone()));
     logger.is_json.store(presentation.json_log, Ordering::Relaxed);
     TRACE_ENABLED.store(settings.trace, Ordering::Relaxed);
-    tracing::callsite::rebuild_interest_cache();
     Ok(())
 }
 
@@ -319,11 +319,8 @@ impl Visit for MessageVisitor {
     }
 }
 
-fn label(metadata: &Metadata<'_>) -> &'static str {
-    if metadata.target() == FATAL {
-        return "FTL";
-    }
-    match *metadata.level() {
+const fn level_label(level: Level) -> &'static str {
+    match level {
         Level::ERROR => "ERR",
         Level::WARN => "WRN",
         Level::INFO => "INF",
@@ -337,32 +334,23 @@ struct LoggerLayer;
 
 impl<S: Subscriber> Layer<S> for LoggerLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        let Some(logger) = LOGGER.get() else {
-            return false;
-        };
-        metadata.target().starts_with("natterjack")
-            && match *metadata.level() {
-                Level::DEBUG => logger.settings.load().debug,
-                Level::TRACE => is_trace_enabled(),
-                _ => true,
-            }
+        metadata.target().starts_with("natterjack") && *metadata.level() <= Level::INFO
     }
 
-    /// Without this, each disabled log statement reads its own static flag, and one raft entry passes dozens of them.
+    /// Debug and trace lines come from [`verbose`].
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        let settings = LOGGER.get()?.settings.load();
-        Some(match (settings.trace, settings.debug) {
-            (true, _) => LevelFilter::TRACE,
-            (false, true) => LevelFilter::DEBUG,
-            (false, false) => LevelFilter::INFO,
-        })
+        Some(LevelFilter::INFO)
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let Some(logger) = LOGGER.get() else { return };
         let mut text = MessageVisitor(String::new());
         event.record(&mut text);
-        logger.write(label(event.metadata()), &text.0);
+        let label = match event.metadata().target() {
+            FATAL => "FTL",
+            _ => level_label(*event.metadata().level()),
+        };
+        logger.write(label, &text.0);
     }
 }
 

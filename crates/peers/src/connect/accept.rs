@@ -73,13 +73,13 @@ where
         drop((channels, unauthenticated_slot));
         match opened {
             Ok(Some(channel)) => RaftChannel::run(channel).await,
-            _ => tracing::debug!("{label} - No raft channel was opened"),
+            _ => natterjack_net::debug!("{label} - No raft channel was opened"),
         }
     };
     colocate(async {
         tokio::select! {
             ended = connection => if let Err(error) = ended {
-                tracing::debug!("{label} - Raft channel closed: {error}");
+                natterjack_net::debug!("{label} - Raft channel closed: {error}");
             },
             () = channel => {}
         }
@@ -153,7 +153,7 @@ impl StreamingService<Frame> for OpenChannel {
         let Self(acceptor, kind) = self;
         let label = acceptor.label.clone();
         let log = move |status: &Status| {
-            tracing::debug!("{label} - Raft channel refused: {}", status.message());
+            natterjack_net::debug!("{label} - Raft channel refused: {}", status.message());
         };
         let handshake = acceptor.clone().handshake(*kind, request);
         handshake.map(move |handshake| handshake.inspect_err(log)).boxed()

@@ -65,7 +65,7 @@ impl Peers {
     /// Serves `link`, on which `caller` has logged in as a route or gateway and requested a raft channel.
     pub async fn serve(self: &Arc<Self>, link: ServerLink, caller: Identity) {
         let label = link.conn.label();
-        tracing::debug!("{label} - Raft channel of server {:?} accepted", caller.name);
+        natterjack_net::debug!("{label} - Raft channel of server {:?} accepted", caller.name);
         let mut confirmation = Vec::new();
         RouteInfo::new(self.local.server_id.clone(), self.local.name.clone()).encode(&mut confirmation);
         link.send(&confirmation);

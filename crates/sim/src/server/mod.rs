@@ -186,6 +186,10 @@ impl Node for Server {
         work()
     }
 
+    fn log_debug(&self, text: std::fmt::Arguments<'_>) {
+        self.links.world.checks().trace(format_args!("log: {text}"));
+    }
+
     fn notify(&self, notice: Notice<'_>) {
         let (world, checks) = (&self.links.world, self.links.world.checks());
         match notice {

@@ -103,7 +103,7 @@ impl Attempt<'_> {
         if should_log {
             tracing::info!("Connecting {target}");
         } else {
-            tracing::debug!("Connecting {target}");
+            natterjack_net::debug!("Connecting {target}");
         }
         let reason = match connect(gateways, &address).await {
             Ok(stream) => return Some(stream),

@@ -191,7 +191,7 @@ async fn handshake(
     // Sent in the same write: a second write could fail before the remote server's rejection has been read.
     link.send_first_ping();
     link.flush();
-    tracing::debug!(
+    natterjack_net::debug!(
         "{} - Gateway connect protocol sent to {cluster:?}",
         link.conn.label()
     );
@@ -342,7 +342,7 @@ impl Task {
             self.set_optimistic(&account, false);
         }
         log_closed(&self.link.conn, Some(&self.gateway.remote_name));
-        tracing::debug!("Attempting reconnect for gateway {:?}", self.gateway.cluster);
+        natterjack_net::debug!("Attempting reconnect for gateway {:?}", self.gateway.cluster);
     }
 }
 

@@ -253,7 +253,7 @@ impl Attempt<'_> {
             return Err(DialError::UnknownAccount(name.to_owned()));
         };
         let address = url.address();
-        tracing::debug!("Trying to connect as leafnode to remote server on {address:?}");
+        natterjack_net::debug!("Trying to connect as leafnode to remote server on {address:?}");
         let timeout_ns = match remote.dial_timeout_ns {
             0 => self.leafs.options.dial_timeout_ns,
             own => own,

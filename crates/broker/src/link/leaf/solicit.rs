@@ -225,7 +225,7 @@ impl Solicited<'_> {
         // The log must not show CONNECT: it may hold a password.
         let _closed = self.link.conn.outbound.queue_protocol(&line);
         self.link.flush();
-        tracing::debug!("{} - Remote leafnode connect msg sent", self.link.conn.label());
+        natterjack_net::debug!("{} - Remote leafnode connect msg sent", self.link.conn.label());
         let mut info = if first.info_on_connect {
             self.read_connect_response().await?
         } else {
@@ -272,7 +272,7 @@ impl Solicited<'_> {
                 .inspect_err(|refused| {
                     if *refused == stale {
                         let label = self.link.conn.label();
-                        tracing::debug!("{label} - Stale Leaf Node Connection - Closing");
+                        natterjack_net::debug!("{label} - Stale Leaf Node Connection - Closing");
                     }
                 })?;
             if info.connect_info {

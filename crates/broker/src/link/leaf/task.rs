@@ -142,7 +142,7 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
         .get(account)
         .is_some_and(String::is_empty)
     {
-        tracing::debug!(
+        natterjack_net::debug!(
             "{label} - Skipping deny \"$JS.API.>\" for account {account:?} due to default domain"
         );
         return rules;
@@ -156,11 +156,11 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
         Some(line) => tracing::info!("{label} - {line}"),
         None => {
             let both = isolation.deny_both_ways.join(" ");
-            tracing::debug!("{label} - Adding deny [{both}] for account {account:?}");
+            natterjack_net::debug!("{label} - Adding deny [{both}] for account {account:?}");
         }
     }
     if let Some(own) = &isolation.own_api {
-        tracing::debug!("{label} - Adding deny {own:?} for outgoing messages to account {account:?}");
+        natterjack_net::debug!("{label} - Adding deny {own:?} for outgoing messages to account {account:?}");
     }
     let outgoing = isolation
         .deny_both_ways
@@ -274,7 +274,7 @@ impl Task {
     ) -> Result<(), Refused> {
         let (subject, label) = (quote(subject), self.link.conn.label());
         if self.leaf.is_spoke || !is_violation {
-            tracing::debug!("{label} - Permissions Violation for {action} {subject}");
+            natterjack_net::debug!("{label} - Permissions Violation for {action} {subject}");
             return Ok(());
         }
         tracing::error!("{label} - {kind} Violation on {subject} - Check other side configuration");

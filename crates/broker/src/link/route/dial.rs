@@ -161,7 +161,7 @@ impl Targets {
         if addresses.is_empty() {
             return Ok(None);
         }
-        tracing::debug!("Trying to connect to route on {}", url.address());
+        natterjack_net::debug!("Trying to connect to route on {}", url.address());
         let stream = dial::connect_any(addresses, CONNECT_TIMEOUT).await;
         if let Some(address) = pinned.filter(|_| stream.is_err()) {
             // The name may resolve to other addresses by now.

@@ -255,7 +255,7 @@ impl Task {
         }
         added.map_err(|rejection| self.on_rejected(rejection, info))?;
         let id = quote(info.server_id.as_bytes());
-        tracing::debug!("{} - Registering remote route {id}", self.link.conn.label());
+        natterjack_net::debug!("{} - Registering remote route {id}", self.link.conn.label());
         self.link.deadline = None;
         self.route = Some(route);
         self.link.send_first_ping();

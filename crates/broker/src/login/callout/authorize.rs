@@ -142,7 +142,9 @@ impl CalloutClient<'_> {
             .map(|response| question.verify_response(&self.broker.keys, response, &client, &now, &find));
         let result = result.unwrap_or_else(|| {
             let account = question.service().account();
-            tracing::debug!("Authorization callout response not received in time on account {account:?}");
+            natterjack_net::debug!(
+                "Authorization callout response not received in time on account {account:?}"
+            );
             Err(String::new())
         });
         let missing_account = missing_account.into_inner();

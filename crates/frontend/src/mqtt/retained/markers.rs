@@ -89,7 +89,7 @@ async fn remove_pending(mut requester: Requester) {
         for subject in batch {
             let is_renewed = requester.clients.markers.0.lock().subjects.contains(&subject);
             if !is_renewed && let Err(failure) = remove(&mut requester, &subject).await {
-                tracing::debug!("Unable to remove the deletion marker on {subject:?}: {failure}");
+                natterjack_net::debug!("Unable to remove the deletion marker on {subject:?}: {failure}");
             }
         }
     }

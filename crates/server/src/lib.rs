@@ -5,6 +5,9 @@
 // The futures of the JetStream API nest deeper than the default allows.
 #![recursion_limit = "256"]
 
+// Part of the binary, which has no test target.
+#[cfg(all(test, feature = "mimalloc"))]
+mod allocator;
 mod banner;
 mod command_line;
 mod configuration;

@@ -1,10 +1,9 @@
 //! The server binary: sets up the allocator and calls [`natterjack_server::main`].
 
-use std::process::ExitCode;
-
 #[cfg(feature = "mimalloc")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+mod allocator;
+
+use std::process::ExitCode;
 
 /// How long the allocator keeps freed memory, milliseconds, unless `MIMALLOC_PURGE_DELAY` is set. The next burst reuses
 /// it; with the default of 10 ms, the kernel would have to zero it each time.

@@ -4,10 +4,11 @@ use super::{Finding, parameters};
 
 /// Longest source file, tests not counted.
 const LINES_MAX: usize = 600;
-/// Files that may use `unsafe`: the memory map of a segment, the scheduler hint, and the allocator's set-up.
+/// Files that may use `unsafe`: the memory map of a segment, the scheduler hint, and the allocator.
 const UNSAFE: &[&str] = &[
     "crates/store/src/segment/map.rs",
     "crates/store/src/disk/platform.rs",
+    "crates/server/src/allocator.rs",
     "crates/server/src/main.rs",
 ];
 /// Tests on a simulated clock, where a sleep takes no time and cannot race.

@@ -131,6 +131,7 @@ pub trait Node: Send + Sync + 'static {
     /// Runs `work`, which reads files, without holding up other tasks.
     fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T;
     fn notify(&self, notice: Notice<'_>);
+    /// Logs a debug line, which `tracing` would drop in a release build.
     fn log_debug(&self, text: std::fmt::Arguments<'_>);
     /// Periodic work of the server, which runs between two plans of the reconciler.
     fn poll(&self) -> BoxFuture<'_, ()>;

@@ -2,7 +2,7 @@
 //!
 //! The real `base2histogram` computes 25 MiB of tables when the first raft group starts, and takes 20 KiB more for each
 //! group. This crate has the items that openraft names, and records nothing. It replaces the real one only in builds of
-//! this workspace.
+//! this workspace, so its manifest is also the place that turns off openraft's debug spans.
 
 use std::fmt;
 use std::marker::PhantomData;

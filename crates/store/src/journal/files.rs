@@ -239,6 +239,7 @@ impl Files {
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
     /// With `large` (recent writes were large) the space is only reserved. With `linkable` (the file may become a segment) no
     /// file is recycled. Zero-filling is throttled to take about `spread`, and runs at full speed once the journal waits for it.
+    /// Call it only for a file that was not [requested](Self::was_requested) yet.
     pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool, spread: Duration) {
         let source = match self.spare.pop_if(|_| !linkable) {
             Some((id, contents)) => Source::Spare(Spare {

@@ -123,6 +123,11 @@ impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
     }
 }
 
+/// After a failed sync a member would treat unsynced entries as durable, and its peers would rely on them.
+fn require_writable(storage: &dyn LogStorage) -> io::Result<()> {
+    storage.failure().map_or(Ok(()), |why| Err(io::Error::other(why)))
+}
+
 /// Resets the log to continue after `applied`, unless it contains exactly that entry. A checkpoint may become durable
 /// before the log does. Applied entries are committed, so a log that ends earlier or differs there is useless.
 fn align(storage: &dyn LogStorage, applied: Option<Position>) -> io::Result<()> {
@@ -151,10 +156,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         inbox: Inbox,
     ) -> io::Result<Self> {
         let Start { me, mark, servers } = start;
-        // After a failed sync the member would treat unsynced entries as durable, and its peers would rely on them.
-        if let Some(why) = storage.failure() {
-            return Err(io::Error::other(why));
-        }
+        require_writable(storage.as_ref())?;
         align(storage.as_ref(), mark.at)?;
         let fence = epoch::EpochFence::open(me, storage.as_ref());
         let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));

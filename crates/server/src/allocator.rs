@@ -17,13 +17,24 @@ const CLASSES: usize = 128;
 /// Capacity of a size class. A thread therefore caches 512 KiB at most.
 const CLASS_BYTES_MAX: usize = 4096;
 /// Alignment of cached blocks, and the minimum of all others, so that `realloc` never changes it.
-const ALIGN: usize = align_of::<Link>();
+const ALIGN: usize = align_of::<NextBlock>();
 
-/// The first word of a cached block points to the next one.
-type Link = Option<NonNull<u8>>;
+/// Stored in the first word of a cached block.
+type NextBlock = Option<NonNull<u8>>;
 
 thread_local! {
     static CACHE: Cache = const { Cache([const { FreeList::new() }; CLASSES]) };
+}
+
+/// Sets mimalloc's options. Must run before any other thread starts.
+pub(crate) fn configure() {
+    /// The index of the option, for which the Rust bindings have no constant.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    /// How long freed memory is kept, unless `MIMALLOC_PURGE_DELAY` is set. The next burst reuses it; with the default of
+    /// 10 ms, the kernel would have to zero it each time.
+    const PURGE_DELAY_MS: std::ffi::c_long = 500;
+    // SAFETY: the call stores a number under a valid option index, and no other thread exists yet.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
 }
 
 /// The size class of `layout`, if its blocks are cached.
@@ -45,7 +56,7 @@ fn padded(layout: Layout) -> Layout {
 
 /// A stack that owns free blocks of one size class.
 struct FreeList {
-    head: Cell<Link>,
+    head: Cell<NextBlock>,
     len: Cell<usize>,
 }
 
@@ -57,9 +68,9 @@ impl FreeList {
         }
     }
 
-    fn pop(&self) -> Link {
+    fn pop(&self) -> Option<NonNull<u8>> {
         let block = self.head.get()?;
-        // SAFETY: the list owns the block, and `push` has written the link.
+        // SAFETY: the list owns the block, and `push` has written its next pointer.
         self.head.set(unsafe { block.cast().read_unaligned() });
         self.len.set(self.len.get() - 1);
         Some(block)
@@ -68,8 +79,8 @@ impl FreeList {
     /// # Safety
     /// `block` must be an unused block of this list's size class.
     unsafe fn push(&self, block: *mut u8) {
-        // SAFETY: every size class has room for a link.
-        unsafe { block.cast::<Link>().write_unaligned(self.head.get()) };
+        // SAFETY: every size class has room for a pointer.
+        unsafe { block.cast::<NextBlock>().write_unaligned(self.head.get()) };
         self.head.set(NonNull::new(block));
         self.len.set(self.len.get() + 1);
     }

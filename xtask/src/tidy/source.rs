@@ -9,7 +9,6 @@ const UNSAFE: &[&str] = &[
     "crates/store/src/segment/map.rs",
     "crates/store/src/disk/platform.rs",
     "crates/server/src/allocator.rs",
-    "crates/server/src/main.rs",
 ];
 /// Tests on a simulated clock, where a sleep takes no time and cannot race.
 const SIMULATED_TIME: &str = "crates/raft/src/member/tests/";

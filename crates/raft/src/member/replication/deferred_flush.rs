@@ -22,7 +22,7 @@ struct State {
     answered: Option<Position>,
     /// The last entry that was sent since the last release.
     sent: Option<Position>,
-    /// Whether the last appended membership needs no follower. It takes effect before it is applied.
+    /// Whether this server alone is a quorum in the latest appended membership, which takes effect before it is applied.
     is_sole_voter: bool,
     deferred: Vec<Done>,
 }

@@ -187,12 +187,8 @@ impl<T: Transport> Connection<T> {
 
     /// Records that the entries up to `last` are in flight. See [`DeferredFlush`].
     pub(super) fn track_request(&self, last: RaftLogId) -> RequestGuard {
-        let needs_follower = self.reporter.leader_term().is_some()
-            && !self
-                .reporter
-                .with_members(|me, members| members.has_quorum(|id| id == me));
         self.deferred_flush
-            .track_request(Position::from_raft(last), needs_follower)
+            .track_request(Position::from_raft(last), self.reporter.needs_follower())
     }
 
     /// Whether the entry after `prev` is purged, so that replication cannot continue from there.

@@ -300,6 +300,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{SyncSender, sync_channel};
+    use std::thread::{ThreadId, current};
     use std::time::{Duration, Instant};
 
     use super::*;
@@ -308,12 +309,14 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(60);
 
-    /// Declines every round, and reports whether the log was locked when the round was offered.
-    struct LockProbe(Arc<Log>, SyncSender<bool>);
+    /// Declines every round, and reports whether the log was locked when the appending thread offered the round.
+    struct LockProbe(Arc<Log>, SyncSender<bool>, ThreadId);
 
     impl InlineCommitter for LockProbe {
         fn offer(&self) -> bool {
-            let _already_reported = self.1.try_send(self.0.state.is_locked());
+            if current().id() == self.2 {
+                let _already_reported = self.1.try_send(self.0.state.is_locked());
+            }
             false
         }
 
@@ -330,7 +333,8 @@ mod tests {
         .unwrap();
         let log = store.member_group(GroupId(1)).unwrap();
         let (reports, was_locked) = sync_channel(1);
-        let _writer = store.enable_inline_commit(Box::new(LockProbe(Arc::clone(log.shared()), reports)));
+        let probe = LockProbe(Arc::clone(log.shared()), reports, current().id());
+        let _writer = store.enable_inline_commit(Box::new(probe));
         let began = Instant::now();
         // A round is offered only if it closely follows another.
         let first_report = (1..).map(LogIndex).find_map(|index| {

@@ -1,16 +1,16 @@
 //! Inline commit: a caller's thread writes and syncs small rounds itself. On a fast disk, waking the journal thread and
 //! being woken by it takes longer than the sync.
 //!
-//! The journal thread enables inline commit after a round, if its queue is empty and syncs are fast. It then unlocks
-//! the writer and acts as a watchdog. An append offers its round to the [`InlineCommitter`], which calls
+//! The journal thread enables inline commit after a round, if syncs are fast. It then unlocks the writer and acts as a
+//! watchdog. Its backlog, and each later round, is offered to the [`InlineCommitter`], which calls
 //! [`InlineWriter::write`]. The journal thread takes over again when an offer is declined, a round is too large or
-//! needs more file space, syncs become slow or paced, other work arrives, or no round starts for [`WATCH_INTERVAL`].
+//! needs more file space, syncs become slow or paced, other work arrives, or no round starts for [`WATCH_TIMEOUT`].
 //! Both threads take entries from the same queue while holding the writer's lock, so the order is preserved.
 
 use std::cell::Cell;
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -24,8 +24,10 @@ pub(crate) const BYTES_MAX: usize = 64 * 1024;
 pub(crate) const REPLICA_BYTES_MAX: usize = 32 * 1024;
 /// Maximum average sync latency for inline commit.
 const SYNC_LATENCY_MAX: Duration = Duration::from_micros(500);
-/// Interval at which the journal thread checks that inline rounds are still starting.
-const WATCH_INTERVAL: Duration = Duration::from_millis(2);
+/// On a fast disk, latencies below this are capped in the average. A single one is probably a wait for a CPU.
+const OUTLIER_MAX: Duration = Duration::from_millis(10);
+/// Time since the start of the last inline round after which the journal thread takes over.
+const WATCH_TIMEOUT: Duration = Duration::from_millis(4);
 /// The latest sync has a weight of one in this many in the moving average.
 const AVERAGE_DIVISOR: u32 = 8;
 
@@ -43,7 +45,7 @@ pub(crate) fn is_writing() -> bool {
 /// [`Store::enable_inline_commit`](crate::Store::enable_inline_commit).
 pub trait InlineCommitter: Send + Sync {
     /// Offers a round. Returning `true` commits the caller to calling [`InlineWriter::write`] soon. Runs inside an
-    /// append, so it must neither block nor use the store.
+    /// append or on the journal thread, so it must neither block nor use the store.
     fn offer(&self) -> bool;
 
     /// Warns that [`InlineWriter::write`] may block for a long time, so that other threads can take over the caller's
@@ -58,8 +60,10 @@ pub(crate) struct InlineState {
     is_enabled: bool,
     /// Whether the committer has accepted a round and not started it yet.
     is_accepted: bool,
-    /// Number of inline rounds started.
-    rounds: u64,
+    /// Whether the committer holds the writer's lock for a round.
+    is_writing: bool,
+    /// When the last inline round started, unless the watchdog has seen it.
+    started: Option<Instant>,
 }
 
 /// Moving average of the sync latency, or of the direct write before the sync where that takes longer.
@@ -68,6 +72,12 @@ pub(crate) struct SyncLatency(Duration);
 
 impl SyncLatency {
     pub(crate) fn record(&mut self, sync: Duration) {
+        let is_capped = self.if_slow().is_none() && sync < OUTLIER_MAX;
+        let sync = if is_capped {
+            sync.min(2 * SYNC_LATENCY_MAX)
+        } else {
+            sync
+        };
         self.0 = self.0 - self.0 / AVERAGE_DIVISOR + sync / AVERAGE_DIVISOR;
     }
 
@@ -119,7 +129,8 @@ impl InlineWriter {
             return shared.hand_over(queue);
         }
         queue.inline.is_accepted = false;
-        queue.inline.rounds += 1;
+        queue.inline.is_writing = true;
+        queue.inline.started = Some(Instant::now());
         let pending = queue.take_pending(&mut writer);
         drop(queue);
         IS_WRITING.set(true);
@@ -127,9 +138,12 @@ impl InlineWriter {
         IS_WRITING.set(false);
         writer.write_marker_if_cached();
         writer.update_witness(false);
-        if !writer.can_commit_inline() {
-            drop(writer);
-            shared.hand_over(shared.queue.lock());
+        let can_continue = writer.can_commit_inline();
+        let mut queue = shared.queue.lock();
+        drop(writer);
+        queue.inline.is_writing = false;
+        if !can_continue || !queue.inline.is_enabled {
+            shared.hand_over(queue);
         }
     }
 }
@@ -138,33 +152,40 @@ impl Shared {
     /// Offers the queued entries to the inline committer if the round has at most `bytes_max`. Otherwise
     /// wakes the journal thread, unless it waits for more entries.
     pub(in crate::journal) fn dispatch(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
-        let is_inline = queue.inline.is_enabled
-            && queue.bytes <= bytes_max
-            && (queue.inline.is_accepted || self.committer.get().is_some_and(|b| b.offer()));
-        if is_inline {
-            queue.inline.is_accepted = true;
-        } else if queue.waiters >= queue.awaited {
+        let is_inline = queue.inline.is_enabled && self.offer(&mut queue, bytes_max);
+        if !is_inline && queue.waiters >= queue.awaited {
             self.hand_over(queue);
         }
     }
 
-    /// Disables inline commit and wakes the journal thread.
-    fn hand_over(&self, mut queue: MutexGuard<'_, Queue>) {
-        queue.inline.is_enabled = false;
-        drop(queue);
-        self.wake.notify_one();
+    /// Returns whether the queued round has at most `bytes_max`, and the committer accepts it.
+    fn offer(&self, queue: &mut Queue, bytes_max: usize) -> bool {
+        queue.inline.is_accepted = queue.bytes <= bytes_max
+            && (queue.inline.is_accepted || self.committer.get().is_some_and(|c| c.offer()));
+        queue.inline.is_accepted
     }
 
-    /// Keeps inline commit enabled until no round starts for [`WATCH_INTERVAL`], or there is work for the journal
+    /// Disables inline commit and wakes the journal thread. During an inline round, that thread would only spin on the
+    /// writer's lock, so the round wakes it when it ends.
+    fn hand_over(&self, mut queue: MutexGuard<'_, Queue>) {
+        queue.inline.is_enabled = false;
+        if !queue.inline.is_writing {
+            drop(queue);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Keeps inline commit enabled until no round starts for [`WATCH_TIMEOUT`], or there is work for the journal
     /// thread.
     fn watch(&self) {
         let mut queue = self.queue.lock();
-        queue.inline.is_enabled = queue.is_idle();
-        while queue.inline.is_enabled && !queue.has_maintenance() {
-            let rounds = queue.inline.rounds;
-            if self.wake.wait_for(&mut queue, WATCH_INTERVAL).timed_out() && queue.inline.rounds == rounds {
-                break;
-            }
+        // Concurrent publishers rarely leave the queue empty, so waiting for that would keep them on this thread.
+        queue.inline.is_enabled = !queue.has_maintenance()
+            && (queue.pending.is_empty() || self.offer(&mut queue, REPLICA_BYTES_MAX));
+        let mut since = Instant::now();
+        while queue.inline.is_enabled && !queue.has_maintenance() && since.elapsed() < WATCH_TIMEOUT {
+            let _timed_out = self.wake.wait_until(&mut queue, since + WATCH_TIMEOUT);
+            since = queue.inline.started.take().unwrap_or(since);
         }
         (queue.inline.is_enabled, queue.inline.is_accepted) = (false, false);
     }
@@ -180,7 +201,6 @@ impl Writer {
             && !self.is_sync_due();
         self.sync_latency.if_slow().is_none()
             && self.pacer.next_round().is_none()
-            && !self.spacing.is_active()
             && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()
             && !self.hard_states.needs_release
@@ -193,10 +213,12 @@ impl Writer {
         let Some(committer) = shared.committer.get() else {
             return false;
         };
-        if !writer.can_commit_inline() || !shared.queue.lock().is_idle() {
+        if !writer.can_commit_inline() {
             return false;
         }
-        writer.write_marker_if_cached();
+        if shared.queue.lock().is_idle() {
+            writer.write_marker_if_cached();
+        }
         let lock = MutexGuard::mutex(writer);
         MutexGuard::unlocked(writer, || {
             shared.watch();
@@ -212,7 +234,6 @@ impl Writer {
 mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
     use std::thread::{ThreadId, current};
-    use std::time::Instant;
 
     use bytes::Bytes;
 
@@ -260,14 +281,15 @@ mod tests {
             let is_large = count % 7 == 0;
             let done = append(&log, count, if is_large { 2 * BYTES_MAX } else { 8 });
             let is_offered = offered.try_recv().is_ok();
-            assert!(!(is_offered && is_large));
             // Sometimes the committer accepts a round and never writes it.
             if is_offered && count % 10 == 0 {
                 broken += 1;
             } else if is_offered {
                 rounds.write();
             }
-            inline += usize::from(done.recv_timeout(DEADLINE).unwrap() == current().id());
+            let is_inline = done.recv_timeout(DEADLINE).unwrap() == current().id();
+            assert!(!(is_inline && is_large));
+            inline += usize::from(is_inline);
             count += 1;
         }
         store.shutdown();
@@ -278,6 +300,38 @@ mod tests {
             EntryBody::Messages(_) => u64::MAX,
         };
         assert!(log.replay().map(|entry| number(entry.body)).eq(0..count));
+    }
+
+    #[test]
+    fn the_journal_thread_offers_its_backlog() {
+        let store = open(&SimDisk::default());
+        let (offers, offered) = sync_channel(1);
+        let _writer = store.enable_inline_commit(Box::new(Eager(offers)));
+        let log = store.group(GroupId(1)).unwrap();
+        // Each completion blocks the journal thread until the next entry is queued.
+        let append = || {
+            let (resume, resumed) = sync_channel::<()>(0);
+            let done = Box::new(move |_| resumed.iter().for_each(drop));
+            log.append(EntryBody::Command(Bytes::from_static(b"x")), false, done)
+                .unwrap();
+            resume
+        };
+        let (since, mut blocked) = (Instant::now(), append());
+        while offered.try_recv().is_err() {
+            assert!(since.elapsed() < DEADLINE);
+            blocked.send(()).unwrap();
+            blocked = append();
+        }
+    }
+
+    #[test]
+    fn short_outliers_make_a_disk_slow_only_if_they_repeat() {
+        let mut latency = SyncLatency::default();
+        let is_fast = |_: &u32| {
+            latency.record(OUTLIER_MAX / 2);
+            latency.if_slow().is_none()
+        };
+        assert!((3..8).contains(&(0..1000).take_while(is_fast).count()));
     }
 
     #[test]

@@ -140,10 +140,6 @@ impl Spacing {
         (per_round >= CPU_WAIT_MIN).then(|| limit.min(per_round * CPU_WAIT_FACTOR))
     }
 
-    pub(crate) const fn is_active(&self) -> bool {
-        self.active.is_some()
-    }
-
     /// The earliest start of the next round, if the last one was spaced.
     pub(crate) const fn next_round(&self) -> Option<Instant> {
         self.next_round

@@ -38,6 +38,7 @@ pub(super) const CASES: &[Case] = on_one_and_three! {
     "pub/1client" => |s, l| streams::publish(s, l, 1, 1),
     "pub/8clients" => |s, l| streams::publish(s, l, 8, 1),
     "pub/64clients" => |s, l| streams::publish(s, l, 64, 1),
+    "pub/24streams" => |s, l| streams::publish(s, l, 24, 24),
     "pub/64streams" => |s, l| streams::publish(s, l, 64, 64),
     "pub/64k" => streams::publish_large,
     "paced/1k" => |s, l| paced::deliver(s, l, 1_000),

@@ -1,11 +1,13 @@
 //! Inline commit: writes small journal batches on a mostly idle Tokio worker instead of the journal's thread, which
 //! saves two thread wake-ups per sync.
 
+mod expected;
 mod gather;
 mod standby;
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use natterjack_broker::conn::flush::flush_deferred;
 use natterjack_net::clock;
@@ -14,7 +16,7 @@ use natterjack_store::{InlineCommitter, Store};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::{Sender, channel};
 
-use self::gather::{Gatherer, Load};
+use self::gather::{Gatherer, Load, OpenRound};
 use self::standby::Standby;
 
 /// Time since a worker was last idle after which it counts as busy. Tasks that have yielded stay on their worker, and
@@ -35,27 +37,32 @@ pub fn install_hooks(builder: &mut Builder) {
     builder
         .on_thread_start(move || STANDBY.with(|cell| drop(cell.set(Arc::clone(&shared)))))
         .on_thread_park(move || standby.before_park())
-        .on_thread_unpark(mark_worker_idle);
+        .on_thread_unpark(|| IDLE_UNTIL.set(clock::mono() + BUSY_NS));
 }
 
-fn mark_worker_idle() {
-    IDLE_UNTIL.set(clock::mono() + BUSY_NS);
-}
-
-/// Accepts an inline commit if the current worker was idle just now and another worker has nothing to do.
+/// Accepts inline commits while the workers have time for them.
 struct IdleWorkers {
     runtime: Handle,
-    offers: Sender<()>,
+    /// Carries the monotonic time of each accepted offer.
+    offers: Sender<u64>,
+    /// Whether the last round found a [`Load::Light`]. A worker that gathers may never park, although it runs out of work.
+    is_light: Arc<AtomicBool>,
+}
+
+impl IdleWorkers {
+    /// Whether the current worker was idle just now, and another worker has nothing to do.
+    fn are_idle(&self, now_ns: u64) -> bool {
+        let metrics = self.runtime.metrics();
+        let is_parked = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
+        now_ns < IDLE_UNTIL.get() && (0..metrics.num_workers()).any(is_parked)
+    }
 }
 
 impl InlineCommitter for IdleWorkers {
     fn offer(&self) -> bool {
-        let metrics = self.runtime.metrics();
-        let is_parked = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
-        let has_standby = || STANDBY.with(|cell| cell.get().is_some_and(|standby| standby.has_workers()));
-        clock::mono() < IDLE_UNTIL.get()
-            && (has_standby() || (0..metrics.num_workers()).any(is_parked))
-            && self.offers.try_send(()).is_ok()
+        let now_ns = clock::mono();
+        (self.is_light.load(Ordering::Relaxed) || self.are_idle(now_ns))
+            && self.offers.try_send(now_ns).is_ok()
     }
 
     fn stalls(&self) {
@@ -69,26 +76,29 @@ impl InlineCommitter for IdleWorkers {
 pub(crate) fn start(store: &Store) {
     let (offers, mut offered) = channel(1);
     let runtime = Handle::current();
-    let committer = store.enable_inline_commit(Box::new(IdleWorkers { runtime, offers }));
+    let mut gatherer = Gatherer::new(runtime.metrics().num_workers());
+    let is_light = Arc::new(AtomicBool::new(false));
+    let committer = store.enable_inline_commit(Box::new(IdleWorkers {
+        runtime,
+        offers,
+        is_light: Arc::clone(&is_light),
+    }));
     spawn_critical("The task that writes the journal", async move {
-        let mut gatherer = Gatherer::default();
-        while offered.recv().await.is_some() {
+        while let Some(offered_ns) = offered.recv().await {
+            let mut round = OpenRound::new(offered_ns);
             let load = loop {
-                match gatherer.poll(clock::mono(), committer.waiters()) {
+                match gatherer.poll(&mut round, clock::mono(), committer.waiters()) {
                     Some(load) => break load,
                     // The worker runs its other tasks and polls the sockets.
                     None => yield_now().await,
                 }
             };
+            is_light.store(load == Load::Light, Ordering::Relaxed);
             if load == Load::Light {
                 STANDBY.with(|cell| cell.get().map(|standby| standby.extend()));
             }
             flush_deferred();
             committer.write();
-            if load == Load::Light {
-                // A worker that gathers may never park, although it runs out of work.
-                mark_worker_idle();
-            }
         }
     });
 }

@@ -2,13 +2,20 @@
 //! another, so committing the first at once would cost the rest further syncs. The worker therefore keeps polling its
 //! sockets while entries arrive, but only if a recent round had more than one message.
 
+use super::expected::Expected;
+
 /// Number of polls without a new entry after which a round starts. A message takes two to get from its socket to the
 /// journal, since a busy stream yields too.
 const QUIET_POLLS: u32 = 4;
-/// Longest time that a round waits for more entries.
+/// Longest time that a round waits for more entries. It counts from the offer, so a late start is an overload too.
 const GATHER_NS_MAX: u64 = 1_000_000;
 /// Number of messages and commands at which a round starts at once. More would save little, and stall async publishers.
 const WAITERS_MAX: u64 = 48;
+/// With this many workers or fewer, both limits double. The journal's thread would compete with them for a CPU.
+const FEW_WORKERS: usize = 2;
+/// One in this many rounds of a lone publisher polls once. A message reaches the journal before the next socket is read,
+/// so publishers to different streams would otherwise look like one.
+const PROBE_INTERVAL: u64 = 4;
 /// Number of rounds that wait for more entries after a round with several messages.
 const SHARED_ROUNDS: u32 = 8;
 /// Overload score from which the load is heavy. A round that hits its time or size limit adds one, and other synced rounds
@@ -29,54 +36,86 @@ pub(super) enum Load {
 }
 
 /// The round that is being gathered.
-#[derive(Debug, Clone, Copy)]
-struct OpenRound {
-    deadline_ns: u64,
+#[derive(Debug)]
+pub(super) struct OpenRound {
+    offered_ns: u64,
     waiters: u64,
-    /// Number of polls since the last new entry.
+    /// When the last new entry was seen, and the number of polls since.
+    grown_ns: u64,
     quiet_polls: u32,
 }
 
-#[derive(Debug, Default)]
+impl OpenRound {
+    pub(super) const fn new(offered_ns: u64) -> Self {
+        Self {
+            offered_ns,
+            waiters: 0,
+            grown_ns: offered_ns,
+            quiet_polls: 0,
+        }
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct Gatherer {
-    open: Option<OpenRound>,
+    /// Multiplies [`GATHER_NS_MAX`] and [`WAITERS_MAX`].
+    limit_factor: u64,
+    rounds: u64,
     /// Number of rounds in which several publishers are still expected.
     shared_rounds: u32,
+    expected: Expected,
     overload: u32,
 }
 
 impl Gatherer {
+    pub(super) fn new(workers: usize) -> Self {
+        Self {
+            limit_factor: if workers <= FEW_WORKERS { 2 } else { 1 },
+            rounds: 0,
+            shared_rounds: 0,
+            expected: Expected::default(),
+            overload: 0,
+        }
+    }
+
     /// Returns `None` to keep waiting for entries, or the current [`Load`] to commit now. `waiters` is the number of
     /// queued messages and commands that need a sync.
-    pub(super) fn poll(&mut self, now_ns: u64, waiters: u64) -> Option<Load> {
-        let mut round = self.open.take().unwrap_or(OpenRound {
-            deadline_ns: now_ns + GATHER_NS_MAX,
-            waiters: 0,
-            quiet_polls: 0,
-        });
-        round.quiet_polls = if waiters > round.waiters {
-            0
+    pub(super) fn poll(&mut self, round: &mut OpenRound, now_ns: u64, waiters: u64) -> Option<Load> {
+        if waiters > round.waiters {
+            (round.grown_ns, round.quiet_polls) = (now_ns, 0);
         } else {
-            round.quiet_polls + 1
-        };
+            round.quiet_polls += 1;
+        }
         round.waiters = waiters;
-        if now_ns >= round.deadline_ns || waiters >= WAITERS_MAX {
+        let is_late = now_ns >= round.offered_ns + GATHER_NS_MAX * self.limit_factor;
+        if is_late || waiters >= WAITERS_MAX * self.limit_factor {
             self.overload = (self.overload + 1).min(OVERLOAD_MAX);
         } else if waiters == 0 {
             // A round without a sync says nothing about the publishers.
             return Some(self.load());
-        } else if self.shared_rounds == 0 || round.quiet_polls >= QUIET_POLLS {
-            self.overload = self.overload.saturating_sub(1);
-        } else {
-            self.open = Some(round);
+        } else if self.should_wait(round, now_ns) {
             return None;
+        } else {
+            self.overload = self.overload.saturating_sub(1);
         }
+        self.rounds += 1;
+        self.expected.on_round(waiters);
         self.shared_rounds = if waiters > 1 {
             SHARED_ROUNDS
         } else {
             self.shared_rounds.saturating_sub(1)
         };
         Some(self.load())
+    }
+
+    fn should_wait(&self, round: &OpenRound, now_ns: u64) -> bool {
+        if self.shared_rounds == 0 {
+            return self.rounds.is_multiple_of(PROBE_INTERVAL) && round.quiet_polls == 0;
+        }
+        round.quiet_polls < QUIET_POLLS
+            || self
+                .expected
+                .should_wait(round.waiters, now_ns.saturating_sub(round.grown_ns))
     }
 
     const fn load(&self) -> Load {
@@ -97,16 +136,21 @@ mod tests {
     /// Gathers a round whose waiters grow by one with each poll, from `first` to `last`. Returns the waiters at its start,
     /// the number of polls, and the load.
     fn round(gatherer: &mut Gatherer, first: u64, last: u64, poll_ns: u64) -> (u64, u64, Load) {
+        let mut round = OpenRound::new(0);
         let poll = |polls: u64| {
             let waiters = (first + polls).min(last);
-            Some((waiters, polls, gatherer.poll(polls * poll_ns, waiters)?))
+            Some((
+                waiters,
+                polls,
+                gatherer.poll(&mut round, polls * poll_ns, waiters)?,
+            ))
         };
         (0..1000).find_map(poll).unwrap()
     }
 
     fn after_shared_round() -> Gatherer {
-        let mut gatherer = Gatherer::default();
-        assert_eq!(gatherer.poll(0, 2), Some(Load::Light));
+        let mut gatherer = Gatherer::new(4);
+        assert_eq!(round(&mut gatherer, 2, 2, QUICK_POLL_NS).2, Load::Light);
         gatherer
     }
 
@@ -124,13 +168,48 @@ mod tests {
         for _ in 0..SHARED_ROUNDS {
             round(&mut gatherer, 1, 1, QUICK_POLL_NS);
         }
-        assert_eq!(gatherer.poll(0, 1), Some(Load::Single));
+        assert_eq!(round(&mut gatherer, 1, 1, QUICK_POLL_NS), (1, 0, Load::Single));
+    }
+
+    #[test]
+    fn publishers_whose_rounds_start_with_one_message_are_found() {
+        let mut gatherer = Gatherer::new(4);
+        round(&mut gatherer, 1, 1, QUICK_POLL_NS);
+        for _ in 0..PROBE_INTERVAL {
+            round(&mut gatherer, 1, 24, QUICK_POLL_NS);
+        }
+        assert_eq!(round(&mut gatherer, 1, 24, QUICK_POLL_NS), (24, 27, Load::Light));
+    }
+
+    #[test]
+    fn a_round_waits_longer_for_a_missing_publisher() {
+        let mut gatherer = after_shared_round();
+        round(&mut gatherer, 1, 8, QUICK_POLL_NS);
+        let (_, polls, _) = round(&mut gatherer, 7, 7, QUICK_POLL_NS);
+        assert!(polls > 2 * u64::from(QUIET_POLLS));
+    }
+
+    #[test]
+    fn few_workers_gather_larger_rounds() {
+        let limit = |workers| round(&mut Gatherer::new(workers), 1, 256, QUICK_POLL_NS).0;
+        assert_eq!([2, 3].map(limit), [2 * WAITERS_MAX, WAITERS_MAX]);
+    }
+
+    #[test]
+    fn offers_that_the_journal_thread_takes_back_end_a_light_load() {
+        let mut gatherer = after_shared_round();
+        let mut late = || gatherer.poll(&mut OpenRound::new(0), GATHER_NS_MAX, 0);
+        assert!((0..OVERLOAD_MIN).any(|_| late() != Some(Load::Light)));
     }
 
     #[test]
     fn rounds_without_waiters_or_with_a_full_window_start_at_once() {
-        assert!(after_shared_round().poll(0, 0).is_some());
-        assert!(after_shared_round().poll(0, 256).is_some());
+        for waiters in [0, 256] {
+            assert_eq!(
+                round(&mut after_shared_round(), waiters, waiters, QUICK_POLL_NS).1,
+                0
+            );
+        }
     }
 
     #[test]

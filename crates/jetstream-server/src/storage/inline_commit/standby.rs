@@ -15,7 +15,7 @@ use natterjack_net::spawn::yields;
 use tokio::runtime::Handle;
 
 /// How long a standby lasts after it was last extended, and so the longest that it can delay any task.
-const STANDBY_NS: u64 = 2_000_000;
+const STANDBY_NS: u64 = 4_000_000;
 /// Larger runtimes have no standby. Each worker on standby wakes once per [`STANDBY_NS`], which would outweigh the gain.
 const WORKERS_MAX: usize = 16;
 
@@ -42,10 +42,6 @@ impl Standby {
     /// Starts or extends the standby.
     pub(super) fn extend(&self) {
         self.until_ns.store(clock::mono() + STANDBY_NS, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_workers(&self) -> bool {
-        self.workers.load(Ordering::Relaxed) > 0
     }
 
     fn remaining(&self) -> Option<Duration> {
@@ -135,9 +131,9 @@ mod tests {
             let idle = WorkerState::current();
             futures_util::FutureExt::now_or_never(natterjack_net::spawn::yield_now());
             standby.block(idle);
-            sender.send(standby.has_workers())
+            sender.send(standby.workers.load(Ordering::Relaxed))
         });
-        assert_eq!(receiver.recv_timeout(DEADLINE), Ok(false));
+        assert_eq!(receiver.recv_timeout(DEADLINE), Ok(0));
     }
 
     #[test]

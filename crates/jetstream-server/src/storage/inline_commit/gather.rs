@@ -15,7 +15,7 @@ const WAITERS_MAX: u64 = 48;
 const FEW_WORKERS: usize = 2;
 /// One in this many rounds of a lone publisher polls once. A message reaches the journal before the next socket is read,
 /// so publishers to different streams would otherwise look like one.
-const PROBE_INTERVAL: u64 = 4;
+const PROBE_INTERVAL: u64 = 16;
 /// Number of rounds that wait for more entries after a round with several messages.
 const SHARED_ROUNDS: u32 = 8;
 /// Overload score from which the load is heavy. A round that hits its time or size limit adds one, and other synced rounds

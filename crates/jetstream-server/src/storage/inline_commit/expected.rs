@@ -1,11 +1,11 @@
-//! Expects as many messages in an inline round as the last one had. A client process needs longer for each message than
-//! a few polls take, so its synchronous publishers would otherwise be split over two syncs.
+//! Predicts the size of an inline group commit (a round) from the previous one, and waits briefly until it is reached.
+//! The publishers of one client process send with gaps longer than a few polls, so they would otherwise need two syncs.
 
 /// Longest wait for the next expected message. About half of a fast write and sync.
 const GAP_NS_MAX: u64 = 80_000;
-/// Smaller rounds vary too much to predict the next one.
+/// Minimum size of a round, in messages and commands, for a prediction. Smaller sizes vary too much.
 const WAITERS_MIN: u64 = 4;
-/// A round of this many messages and commands waits for no others, which can return during its sync.
+/// Maximum predicted size. With more publishers, it is faster to sync while the rest are still sending.
 const WAITERS_MAX: u64 = 16;
 /// Added to the score by a round that waited in vain. Other rounds subtract one.
 const MISS_SCORE: u32 = 3;

@@ -1,13 +1,14 @@
 //! Decides when an inline group commit (a round) starts. Synchronous publishers send their next messages one after
 //! another, so committing the first at once would cost the rest further syncs. The worker therefore keeps polling its
-//! sockets while entries arrive, but only if a recent round had more than one message.
+//! sockets while entries arrive, but only if a recent round had more than one message. Otherwise it polls only now and
+//! then, to detect further publishers.
 
 use super::expected::Expected;
 
 /// Number of polls without a new entry after which a round starts. A message takes two to get from its socket to the
 /// journal, since a busy stream yields too.
 const QUIET_POLLS: u32 = 4;
-/// Longest time that a round waits for more entries. It counts from the offer, so a late start is an overload too.
+/// Longest time from the journal's offer to the start of the round, including the wait for a busy worker.
 const GATHER_NS_MAX: u64 = 1_000_000;
 /// Number of messages and commands at which a round starts at once. More would save little, and stall async publishers.
 const WAITERS_MAX: u64 = 48;

@@ -180,6 +180,7 @@ impl Shared {
     fn watch(&self) {
         let mut queue = self.queue.lock();
         // Concurrent publishers rarely leave the queue empty, so waiting for that would keep them on this thread.
+        // The backlog may have entries of replicas, so their lower limit applies.
         queue.inline.is_enabled = !queue.has_maintenance()
             && (queue.pending.is_empty() || self.offer(&mut queue, REPLICA_BYTES_MAX));
         let mut since = Instant::now();
@@ -243,12 +244,12 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(60);
 
-    /// Accepts every offer.
-    struct Eager(SyncSender<()>);
+    /// Accepts every offer, and reports which thread made it.
+    struct Eager(SyncSender<ThreadId>);
 
     impl InlineCommitter for Eager {
         fn offer(&self) -> bool {
-            self.0.try_send(()).is_ok()
+            self.0.try_send(current().id()).is_ok()
         }
 
         fn stalls(&self) {}
@@ -280,7 +281,10 @@ mod tests {
             assert!(since.elapsed() < DEADLINE, "{inline} inline, {broken} taken over");
             let is_large = count % 7 == 0;
             let done = append(&log, count, if is_large { 2 * BYTES_MAX } else { 8 });
-            let is_offered = offered.try_recv().is_ok();
+            let offered_by = offered.try_recv().ok();
+            // An offer of the journal thread may be left over from the previous entry.
+            assert!(!(is_large && offered_by == Some(current().id())));
+            let is_offered = offered_by.is_some();
             // Sometimes the committer accepts a round and never writes it.
             if is_offered && count % 10 == 0 {
                 broken += 1;

@@ -1,5 +1,5 @@
-//! Memory budget that all streams of a store share for subject indexes and for messages that are not in segments yet.
-//! The largest users write to disk first.
+//! Memory budget that all streams of a store share for subject indexes, caches, and messages that are not in segments
+//! yet. The largest users write to disk first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,12 +22,16 @@ const HISTORIES_DIVISOR: usize = 2;
 const CACHE_DIVISOR: usize = 8;
 /// Maximum size of the block cache, bytes. The page cache holds the files as well.
 const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The read caches of all streams together may use the budget divided by this.
+const READ_CACHE_DIVISOR: usize = 8;
+/// Their absolute limit, bytes.
+const READ_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Use of a store's memory budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryUse {
     /// Memory in use, bytes: subject indexes and offsets of streams on disk, messages that are not in segments yet, and
-    /// cached index blocks.
+    /// cached messages and index blocks.
     pub bytes: usize,
     /// The part of `bytes` used by cached index blocks.
     pub cached: usize,
@@ -48,6 +52,8 @@ impl MemoryUse {
 pub(crate) struct MemoryBudget {
     bytes_max: usize,
     used: AtomicUsize,
+    /// The part of `used` that is in read caches.
+    read_cache_bytes: AtomicUsize,
     streams: AtomicUsize,
     cache_bytes_max: usize,
     pub(crate) cache: Arc<BlockCache>,
@@ -59,6 +65,7 @@ impl MemoryBudget {
         Arc::new(Self {
             bytes_max: bytes_max - cache,
             used: AtomicUsize::new(0),
+            read_cache_bytes: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
             cache_bytes_max: cache,
             cache: Arc::new(BlockCache::new(cache)),
@@ -88,6 +95,25 @@ impl MemoryBudget {
     /// Whether the streams together exceed the budget.
     pub(crate) fn is_over(&self) -> bool {
         self.used.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    pub(crate) fn read_cache_bytes_max(&self) -> usize {
+        (self.bytes_max / READ_CACHE_DIVISOR).min(READ_CACHE_BYTES_MAX)
+    }
+
+    pub(crate) fn add_to_read_cache(&self, bytes: usize) {
+        self.read_cache_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove_from_read_cache(&self, bytes: usize) {
+        self.read_cache_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether the read caches exceed their limit, or the streams the whole budget.
+    pub(crate) fn is_read_cache_over(&self) -> bool {
+        self.read_cache_bytes.load(Ordering::Relaxed) > self.read_cache_bytes_max() || self.is_over()
     }
 
     /// Size below which tables stay in memory, bytes: the more streams, the smaller.

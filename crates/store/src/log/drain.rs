@@ -469,6 +469,11 @@ impl StreamLog {
             let bytes = job.layout.parts.iter().map(Bytes::len).sum();
             self.context.counters.drained(bytes);
         }
+        // Blocks are written through the page cache.
+        if job.blocks.is_none() {
+            let drained = self.tail.iter().take(job.layout.covers);
+            self.read_cache.insert(self.tail_base, drained);
+        }
         self.drop_front(job.layout.covers);
     }
 

@@ -1,9 +1,9 @@
 //! One stream's messages: a tail of recent records in memory, and segments with older ones. A single owner calls it.
 //! Only the worker writes segments; the owner reads them through mappings.
 //!
-//! Every live sequence is read from exactly one place: the tail covers `tail_base` up to the last sequence, and
+//! Every live sequence belongs to exactly one place: the tail covers `tail_base` up to the last sequence, and
 //! segments cover everything before. Records that are being written to a segment are read from the tail until the write
-//! is done.
+//! is done, and the [`ReadCache`] may keep them for longer.
 
 mod append;
 mod checkpoint;
@@ -46,6 +46,7 @@ pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
 use drain::layout;
 pub(crate) use open::salvage::{OrphanSegments, scan_segment_file, segments_in};
 pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
+use read::cache::ReadCache;
 use read::spans;
 pub use snapshot::Snapshot;
 use upkeep::verify;
@@ -126,6 +127,7 @@ pub(crate) struct StreamLog {
     undrained: UndrainedBytes,
     /// Records at the front of the tail that are already assigned to a segment.
     tail_assigned: usize,
+    read_cache: ReadCache,
     subjects: Subjects,
     /// Subject indexes of messages that are not in an indexed segment.
     chunks: spans::Chunks,

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::checkpoint::{Checkpoint, SegmentEntry};
 use super::drain::layout::IntactBatches;
+use super::read::cache::ReadCache;
 use super::subjects::empty_subject_index;
 use super::upkeep::verify::Verify;
 use super::{SEGMENT_BYTES, SEGMENT_BYTES_MIN, Storage, StreamLog, StreamOptions};
@@ -96,6 +97,7 @@ impl StreamLog {
         let subjects = empty_subject_index(&context, &files.dir, options.storage);
         let log = Self {
             worker: context.worker.for_stream(),
+            read_cache: ReadCache::new(Arc::clone(&context.memory)),
             context,
             group,
             dir: files.dir,

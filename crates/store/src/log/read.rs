@@ -1,5 +1,6 @@
 //! Looks up and counts messages in the tail and in mapped segments. Changes only caches.
 
+pub(super) mod cache;
 mod last_per_subject;
 mod scan;
 pub(super) mod spans;
@@ -38,6 +39,11 @@ impl StreamLog {
         let Some(slot) = segment.slot(seq) else {
             return Err(LoadError::Deleted);
         };
+        if let Some(record) = self.read_cache.get(seq)
+            && !segment.deleted.contains(slot)
+        {
+            return Ok(Message::trusted(record.clone()));
+        }
         match segment.read(slot) {
             Ok(Some(message)) => Ok(message),
             Ok(None) => Err(LoadError::Deleted),

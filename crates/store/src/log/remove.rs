@@ -38,6 +38,7 @@ impl StreamLog {
         let Some(details) = details else { return false };
         if erase {
             self.pins.erase(seq);
+            self.read_cache.clear();
         }
         if erase && self.storage == Storage::File {
             self.jobs.scrub.push(seq);

@@ -643,6 +643,44 @@ fn a_batch_is_freed_with_its_last_message() {
 }
 
 #[test]
+fn large_messages_stay_in_memory_while_a_reader_lags() {
+    let mut run = Run::with(Storage::File, 0, LARGE_BUDGET);
+    let append_and_drain = |run: &mut Run| {
+        let records = append_large(run, 4, 32 * 1024);
+        run.maintain(&Step::Upkeep);
+        records
+    };
+    assert!(append_and_drain(&mut run).is_unique(), "nobody has read");
+    run.log.next(&FilterSet::all(), Seq(1)).unwrap();
+
+    let records = append_and_drain(&mut run);
+    for message in [run.log.next(&FilterSet::all(), Seq(5)), run.log.load(Seq(8)).ok()] {
+        assert!(
+            records
+                .as_ptr_range()
+                .contains(&message.unwrap().payload().as_ptr())
+        );
+    }
+    run.log.remove(Seq(5), false, &mut IgnoreRemoved);
+    assert!(run.log.load(Seq(5)).is_err());
+    assert_eq!(run.log.next(&FilterSet::all(), Seq(5)).unwrap().seq(), Seq(6));
+    run.log.remove(Seq(6), true, &mut IgnoreRemoved);
+    assert!(records.is_unique(), "an erased message is cached");
+
+    let records = append_and_drain(&mut run);
+    run.log.truncate(Seq(10));
+    assert!(records.is_unique(), "a truncated message is cached");
+
+    let records = append_and_drain(&mut run);
+    assert!(!records.is_unique());
+    for _ in 0..2 {
+        let due_ns = run.log.next_upkeep_ns().unwrap();
+        run.log.upkeep(due_ns);
+    }
+    assert!(records.is_unique(), "the cache does not expire");
+}
+
+#[test]
 fn large_messages_are_stored_and_found() {
     let mut run = Run::sized(Storage::File, 4 * 1024 * 1024);
     let lens = |log: &dyn MsgStore, filter: &FilterSet| {

@@ -97,6 +97,7 @@ impl StreamLog {
         }
         // Sequences will be reused, and a truncated segment has no index.
         self.chunks.clear();
+        self.read_cache.clear();
         if self.tail.is_empty() {
             self.tail_base = last.next();
         }

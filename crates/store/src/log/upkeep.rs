@@ -21,6 +21,7 @@ impl StreamLog {
             self.dirty_since_ns = Some(now_ns);
         }
         self.collect(now_ns);
+        self.read_cache.expire(now_ns);
         // Verify before draining more. Otherwise, under constant traffic, the growing segment would never be checked.
         self.verify_some(now_ns);
         let idle = now_ns.saturating_sub(self.last_append_ns) > DRAIN_IDLE_NS;
@@ -111,6 +112,7 @@ impl StreamLog {
         drain
             .into_iter()
             .chain(checkpoint)
+            .chain(self.read_cache.next_expiry_ns())
             .chain(self.verify.next_ns())
             .min()
     }

@@ -82,14 +82,23 @@ impl<'a> Cursor<'a> {
 
     /// Returns the next live slot and its record, which is `None` if it is damaged.
     pub(crate) fn step(&mut self) -> Option<(usize, Option<MessageRef<'_>>)> {
+        let slot = self.next_slot()?;
+        Some((slot, self.read(slot)))
+    }
+
+    /// Returns the next live slot without reading its record.
+    pub(crate) fn next_slot(&mut self) -> Option<usize> {
         let slot = self
             .segment
             .deleted
             .next_absent(self.slots.start, self.slots.end)?;
         self.slots.start = slot + 1;
-        let Some(offset) = self.segment.offset(slot) else {
-            return Some((slot, None));
-        };
+        Some(slot)
+    }
+
+    /// Returns the record in `slot`; `None` if it is damaged.
+    pub(crate) fn read(&mut self, slot: usize) -> Option<MessageRef<'_>> {
+        let offset = self.segment.offset(slot)?;
         if offset < self.run_at || offset - self.run_at >= self.run.len() {
             self.run = self.segment.data.bytes_from(offset).unwrap_or_default();
             self.run_at = offset;
@@ -99,11 +108,10 @@ impl<'a> Cursor<'a> {
         self.segment
             .record_read(slot, offset, view.map_or(0, RecordView::stride));
         let expected = self.segment.base.0 + slot as u64;
-        let found = view.filter(|v| v.seq().0 == expected).map(|view| MessageRef {
+        view.filter(|v| v.seq().0 == expected).map(|view| MessageRef {
             view,
             run: &self.run,
             at,
-        });
-        Some((slot, found))
+        })
     }
 }

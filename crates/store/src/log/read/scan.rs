@@ -66,7 +66,10 @@ impl<'a> IndexPlanner<'a> {
 
 /// Iterates over the messages of a span.
 enum SpanCursor<'a> {
-    Segment(Cursor<'a>),
+    Segment {
+        log: &'a StreamLog,
+        cursor: Cursor<'a>,
+    },
     Tail {
         log: &'a StreamLog,
         slot: usize,
@@ -77,7 +80,10 @@ enum SpanCursor<'a> {
 impl<'a> SpanCursor<'a> {
     fn new(log: &'a StreamLog, span: &Span<'a>) -> Self {
         match span.segment {
-            Some(segment) => Self::Segment(Cursor::new(segment, span.storage_slots(segment.base))),
+            Some(segment) => Self::Segment {
+                log,
+                cursor: Cursor::new(segment, span.storage_slots(segment.base)),
+            },
             None => {
                 let slots = span.storage_slots(log.tail_base);
                 Self::Tail {
@@ -92,27 +98,33 @@ impl<'a> SpanCursor<'a> {
     /// Sequence at which the next step starts.
     fn seq(&self, span: &Span<'_>) -> u64 {
         match (self, span.segment) {
-            (Self::Segment(cursor), Some(segment)) => segment.base.0 + cursor.slot() as u64,
+            (Self::Segment { cursor, .. }, Some(segment)) => segment.base.0 + cursor.slot() as u64,
             (Self::Tail { log, slot, .. }, _) => log.tail_base.0 + *slot as u64,
-            (Self::Segment(_), None) => span.seqs.end,
+            (Self::Segment { .. }, None) => span.seqs.end,
         }
     }
 
     /// Skips to `seq`.
     fn skip_to(&mut self, span: &Span<'_>, seq: u64) {
         match (self, span.segment) {
-            (Self::Segment(cursor), Some(segment)) => cursor.skip_to(slot_of(seq, segment.base)),
+            (Self::Segment { cursor, .. }, Some(segment)) => cursor.skip_to(slot_of(seq, segment.base)),
             (Self::Tail { log, slot, .. }, _) => *slot = slot_of(seq, log.tail_base),
-            (Self::Segment(_), None) => {}
+            (Self::Segment { .. }, None) => {}
         }
     }
 
     /// Returns the next live sequence and its message, which is `None` if it is damaged.
     fn step(&mut self, span: &Span<'_>) -> Option<(u64, Option<MessageRef<'_>>)> {
         match self {
-            Self::Segment(cursor) => {
-                let (slot, found) = cursor.step()?;
-                Some((span.segment?.base.0 + slot as u64, found))
+            Self::Segment { log, cursor } => {
+                let slot = cursor.next_slot()?;
+                let seq = Seq(span.segment?.base.0 + slot as u64);
+                let cached = log.read_cache.get(seq).map(MessageRef::trusted);
+                let found = cached.or_else(|| cursor.read(slot));
+                if let Some(message) = found {
+                    log.read_cache.on_read(seq, message.record().stride(), log.last());
+                }
+                Some((seq.0, found))
             }
             Self::Tail { log, slot, end } => {
                 let left = log.tail.range((*slot).min(*end)..*end).enumerate();

@@ -2,8 +2,10 @@
 
 /// Flush requests that follow each other within this time form a burst.
 const BURST_GAP_NS: u64 = 50_000;
-/// A write is deferred after this many requests in a burst, or if this many joined the previous deferred write.
+/// A write is deferred after this many requests in a burst, or with this much credit.
 const REQUESTS_MIN: u8 = 3;
+/// Maximum credit, and so about the number of writes that are deferred in vain when the load drops.
+const CREDIT_MAX: u8 = 16;
 /// Backlog that is written at once, since the system call is then a small part of the cost.
 const BYTES_MAX: usize = 16 * 1024;
 /// Timeout of a deferred write, whose thread may be busy or blocked. The next request then flushes by itself.
@@ -27,23 +29,24 @@ pub(super) struct Coalescer {
     deferred_ns: Option<u64>,
     /// Number of requests in the current burst, after its first.
     burst: u8,
-    /// Number of requests that joined the last deferred write.
-    joined: u8,
+    /// A request that joins a deferred write adds one, and each such write subtracts one. A burst often ends with a lone
+    /// request, which says little about the next burst.
+    credit: u8,
 }
 
 impl Coalescer {
-    pub(super) const fn on_request(&mut self, now_ns: u64, pending_bytes: usize) -> FlushTiming {
+    pub(super) fn on_request(&mut self, now_ns: u64, pending_bytes: usize) -> FlushTiming {
         let is_burst = now_ns < self.last_ns + BURST_GAP_NS;
         self.burst = if is_burst { self.burst.saturating_add(1) } else { 0 };
         self.last_ns = now_ns;
         match self.deferred_ns {
             _ if pending_bytes >= BYTES_MAX => FlushTiming::Now,
             Some(since) if now_ns < since + DELAY_NS_MAX => {
-                self.joined = self.joined.saturating_add(1);
+                self.credit = (self.credit + 1).min(CREDIT_MAX);
                 FlushTiming::Joined
             }
-            None if self.burst >= REQUESTS_MIN || self.joined >= REQUESTS_MIN => {
-                (self.deferred_ns, self.joined) = (Some(now_ns), 0);
+            None if self.burst >= REQUESTS_MIN || self.credit >= REQUESTS_MIN => {
+                (self.deferred_ns, self.credit) = (Some(now_ns), self.credit.saturating_sub(1));
                 FlushTiming::Deferred
             }
             _ => FlushTiming::Now,
@@ -86,7 +89,16 @@ mod tests {
         let timings = run(coalescer, 100, [100, 110, 120, 130, 140, 150, 160]);
         assert_eq!(timings, [Now, Now, Now, Deferred, Joined, Joined, Joined]);
         assert_eq!(run(coalescer, 100, [1000, 1010]), [Deferred, Joined]);
-        assert_eq!(run(coalescer, 100, [2000, 2010]), [Now, Now]);
+        assert_eq!(run(coalescer, 100, [2000]), [Deferred]);
+        assert_eq!(run(coalescer, 100, [3000, 3010]), [Now, Now]);
+    }
+
+    #[test]
+    fn a_large_burst_outweighs_a_limited_number_of_lone_requests() {
+        let coalescer = &mut Coalescer::default();
+        run(coalescer, 100, [100; 1000]);
+        let is_deferred = |n: &u64| run(coalescer, 100, [n * 1000]) == [Deferred];
+        assert_eq!((1..1000).take_while(is_deferred).count(), 14);
     }
 
     #[test]

@@ -14,10 +14,10 @@ const MESSAGES_MAX: usize = 24;
 /// Upper bound of the delay, which is otherwise twice the latency of undelayed entries.
 const DELAY_NS_MAX: u64 = 5_000_000;
 /// Score at which the delay backs off. An entry that is much slower than the baseline adds one, and a
-/// quicker one subtracts one.
-const SCORE_MAX: u32 = 6;
+/// quicker one subtracts one. A background write slows several entries in a row.
+const SCORE_MAX: u32 = 12;
 /// Added to the score when the expected messages do not arrive in time.
-const TIMEOUT_SCORE: u32 = 3;
+const TIMEOUT_SCORE: u32 = SCORE_MAX / 2;
 /// Number of busy commits that measure the latency of undelayed entries. Also the shortest backoff.
 const BASELINE_COMMITS: u32 = 32;
 /// Number of delayed entries after which that latency is measured again.
@@ -123,7 +123,8 @@ impl BatchDelay {
             });
         } else {
             self.expected = 0;
-            if held.is_some() {
+            // If a commit is late, its publishers have had no chance to send again.
+            if held.is_some() && in_flight == 0 {
                 self.penalize(TIMEOUT_SCORE);
             }
         }
@@ -158,7 +159,7 @@ impl BatchDelay {
             if sample.is_delayed {
                 self.judge(latency_ns);
             } else {
-                self.baseline_ns = self.baseline_ns - self.baseline_ns / 4 + latency_ns / 4;
+                self.baseline_ns = self.baseline_ns - self.baseline_ns / 8 + latency_ns / 8;
             }
         }
     }
@@ -266,6 +267,22 @@ mod tests {
             let percent = throughput(FEW_CORES, publishers, |n| 100 + 20 * n as u64);
             assert!(percent > 200, "{publishers}: {percent}");
         }
+    }
+
+    #[test]
+    fn a_timeout_behind_a_late_commit_is_no_reason_to_back_off() {
+        let score_after_timeout = |in_flight| {
+            let mut delay = BatchDelay {
+                expected: 64,
+                baseline_ns: DELAY_NS_MAX,
+                skipped: Skipped(0),
+                ..BatchDelay::default()
+            };
+            assert!(delay.should_wait(0, Some(10), in_flight));
+            assert!(!delay.should_wait(DELAY_NS_MAX, Some(10), in_flight));
+            delay.score
+        };
+        assert_eq!([54, 0].map(score_after_timeout), [0, TIMEOUT_SCORE]);
     }
 
     #[test]

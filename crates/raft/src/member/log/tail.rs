@@ -27,7 +27,7 @@ const BATCH_AGE_MAX: Duration = Duration::from_millis(200);
 /// Number of entries from which a batch is passed on. Applying more at once would delay the server's other work.
 const BATCH_ENTRIES_MAX: usize = 32;
 /// Size from which a batch is passed on, and the largest request that is stored directly, in bytes.
-const BATCH_BYTES_MAX: usize = 32 * 1024;
+const BATCH_BYTES_MAX: usize = 128 * 1024;
 
 type Request<Rt> = AppendEntriesRequest<MemberTypes<Rt>>;
 

@@ -29,8 +29,8 @@ pub(super) struct Coalescer {
     deferred_ns: Option<u64>,
     /// Number of requests in the current burst, after its first.
     burst: u8,
-    /// A request that joins a deferred write adds one, and each such write subtracts one. A burst often ends with a lone
-    /// request, which says little about the next burst.
+    /// A request that joins a deferred write adds one, and each such write subtracts one. Keeps writes deferred
+    /// when a burst ends with a lone request.
     credit: u8,
 }
 

@@ -4,7 +4,7 @@
 const BURST_GAP_NS: u64 = 50_000;
 /// A write is deferred after this many requests in a burst, or with this much credit.
 const REQUESTS_MIN: u8 = 3;
-/// Maximum credit, and so about the number of writes that are deferred in vain when the load drops.
+/// Maximum credit. It bounds the number of writes that are still deferred after the load has dropped.
 const CREDIT_MAX: u8 = 16;
 /// Backlog that is written at once, since the system call is then a small part of the cost.
 const BYTES_MAX: usize = 16 * 1024;

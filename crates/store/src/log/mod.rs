@@ -267,10 +267,18 @@ impl MsgStore for StreamLog {
 
     fn next(&self, filter: &FilterSet, from: Seq) -> Option<Message> {
         self.find_next(filter, from)
+            .inspect(|message| self.record_read(message.view()))
     }
 
     fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>) {
-        self.walk(filter, from, each);
+        // The first message shows how far behind the reader is.
+        let mut is_first = true;
+        self.walk(filter, from, &mut |message| {
+            if std::mem::take(&mut is_first) {
+                self.record_read(message.record());
+            }
+            each(message)
+        });
     }
 
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {

@@ -54,13 +54,13 @@ impl ReadCache {
         }
     }
 
-    /// Adds the `drained` slots of the tail, which start at `first`.
+    /// Adds the `drained` slots of the tail, which start at `first`, unless one of them was deleted.
     pub(crate) fn insert<'a>(
         &mut self,
         first: Seq,
         drained: impl Iterator<Item = &'a Option<Bytes>> + Clone,
     ) {
-        // Records share buffers, so the memory of a deleted one would be kept without being counted.
+        // Records share buffers, so caching its neighbours would keep a deleted one in memory, uncounted.
         if self.records_max() == 0 || drained.clone().any(Option::is_none) {
             return;
         }

@@ -8,7 +8,7 @@ use natterjack_subject::FilterSet;
 use super::spans::{Span, slot_of};
 use crate::ids::Seq;
 use crate::log::StreamLog;
-use crate::record::Message;
+use crate::record::{Message, RecordView};
 use crate::segment::Segment;
 use crate::segment::cursor::{Cursor, MessageRef};
 use crate::segment::index::postings::Postings;
@@ -66,28 +66,17 @@ impl<'a> IndexPlanner<'a> {
 
 /// Iterates over the messages of a span.
 enum SpanCursor<'a> {
-    Segment {
-        log: &'a StreamLog,
-        cursor: Cursor<'a>,
-    },
-    Tail {
-        log: &'a StreamLog,
-        slot: usize,
-        end: usize,
-    },
+    Segment(Cursor<'a>),
+    Tail { slot: usize, end: usize },
 }
 
 impl<'a> SpanCursor<'a> {
-    fn new(log: &'a StreamLog, span: &Span<'a>) -> Self {
+    fn new(log: &StreamLog, span: &Span<'a>) -> Self {
         match span.segment {
-            Some(segment) => Self::Segment {
-                log,
-                cursor: Cursor::new(segment, span.storage_slots(segment.base)),
-            },
+            Some(segment) => Self::Segment(Cursor::new(segment, span.storage_slots(segment.base))),
             None => {
                 let slots = span.storage_slots(log.tail_base);
                 Self::Tail {
-                    log,
                     slot: slots.start,
                     end: slots.end,
                 }
@@ -96,37 +85,33 @@ impl<'a> SpanCursor<'a> {
     }
 
     /// Sequence at which the next step starts.
-    fn seq(&self, span: &Span<'_>) -> u64 {
+    fn seq(&self, log: &StreamLog, span: &Span<'_>) -> u64 {
         match (self, span.segment) {
-            (Self::Segment { cursor, .. }, Some(segment)) => segment.base.0 + cursor.slot() as u64,
-            (Self::Tail { log, slot, .. }, _) => log.tail_base.0 + *slot as u64,
-            (Self::Segment { .. }, None) => span.seqs.end,
+            (Self::Segment(cursor), Some(segment)) => segment.base.0 + cursor.slot() as u64,
+            (Self::Tail { slot, .. }, _) => log.tail_base.0 + *slot as u64,
+            (Self::Segment(_), None) => span.seqs.end,
         }
     }
 
     /// Skips to `seq`.
-    fn skip_to(&mut self, span: &Span<'_>, seq: u64) {
+    fn skip_to(&mut self, log: &StreamLog, span: &Span<'_>, seq: u64) {
         match (self, span.segment) {
-            (Self::Segment { cursor, .. }, Some(segment)) => cursor.skip_to(slot_of(seq, segment.base)),
-            (Self::Tail { log, slot, .. }, _) => *slot = slot_of(seq, log.tail_base),
-            (Self::Segment { .. }, None) => {}
+            (Self::Segment(cursor), Some(segment)) => cursor.skip_to(slot_of(seq, segment.base)),
+            (Self::Tail { slot, .. }, _) => *slot = slot_of(seq, log.tail_base),
+            (Self::Segment(_), None) => {}
         }
     }
 
     /// Returns the next live sequence and its message, which is `None` if it is damaged.
-    fn step(&mut self, span: &Span<'_>) -> Option<(u64, Option<MessageRef<'_>>)> {
+    fn step(&mut self, log: &'a StreamLog, span: &Span<'_>) -> Option<(u64, Option<MessageRef<'_>>)> {
         match self {
-            Self::Segment { log, cursor } => {
+            Self::Segment(cursor) => {
                 let slot = cursor.next_slot()?;
                 let seq = Seq(span.segment?.base.0 + slot as u64);
                 let cached = log.read_cache.get(seq).map(MessageRef::trusted);
-                let found = cached.or_else(|| cursor.read(slot));
-                if let Some(message) = found {
-                    log.read_cache.on_read(seq, message.record().stride(), log.last());
-                }
-                Some((seq.0, found))
+                Some((seq.0, cached.or_else(|| cursor.read(slot))))
             }
-            Self::Tail { log, slot, end } => {
+            Self::Tail { slot, end } => {
                 let left = log.tail.range((*slot).min(*end)..*end).enumerate();
                 let (passed, record) = left.into_iter().find_map(|(n, r)| Some((n, r.as_ref()?)))?;
                 let found = *slot + passed;
@@ -145,6 +130,14 @@ impl StreamLog {
             ControlFlow::Break(())
         });
         found
+    }
+
+    /// Tells the read cache that a reader has asked for `record`.
+    pub(crate) fn record_read(&self, record: RecordView<'_>) {
+        if record.seq() < self.tail_base {
+            self.read_cache
+                .on_read(record.seq(), record.stride(), self.last());
+        }
     }
 
     /// Calls `each` with the live messages from `from` on that match `filter`, in order, until it breaks.
@@ -198,13 +191,13 @@ impl StreamLog {
         let (mut cursor, mut planner) = (SpanCursor::new(self, span), IndexPlanner::new(span));
         loop {
             if let Some(postings) = planner.index_if_cheaper(self, filter, *misses) {
-                let left = cursor.seq(span)..span.seqs.end;
+                let left = cursor.seq(self, span)..span.seqs.end;
                 match self.next_indexed(span, &postings, filter, &left) {
-                    Some(seq) => cursor.skip_to(span, seq),
+                    Some(seq) => cursor.skip_to(self, span, seq),
                     None => return ControlFlow::Continue(()),
                 }
             }
-            let Some((seq, found)) = cursor.step(span) else {
+            let Some((seq, found)) = cursor.step(self, span) else {
                 return ControlFlow::Continue(());
             };
             match (found, span.segment) {

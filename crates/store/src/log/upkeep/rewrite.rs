@@ -113,7 +113,10 @@ impl StreamLog {
             if memory {
                 rewrite_memory(&data, &offsets, &deleted, new.base)
             } else {
-                write::rewrite(&target, &data, &offsets, &deleted)
+                write::rewrite(&target, &data, &offsets, &deleted).inspect_err(|_| {
+                    // The partial file may have filled the disk. If this fails, it is removed at the next open.
+                    let _ignored = target.disk.remove(&target.data_path());
+                })
             }
         });
         self.jobs.rewriting = Some(RewriteJob { old, new, outcome });

@@ -313,3 +313,33 @@ fn a_stream_without_anything_to_free_leaves_the_reserve_to_one_that_was_purged()
     }
     store.shutdown();
 }
+
+#[test]
+fn a_failed_rewrite_leaves_no_partial_file() {
+    let mut stream = Stream::open(256 * MIB, &StoreOptions::default(), 4 * MIB);
+    (0..2500).for_each(|_| stream.publish().unwrap());
+    (0..2).for_each(|_| stream.upkeep());
+    let most = Purge {
+        up_to: Some(Seq(1200)),
+        ..Purge::default()
+    };
+    stream.log.purge(&most, &mut IgnoreRemoved);
+    let segments = |disk: &SimDisk| {
+        let files = disk.files().into_iter();
+        files
+            .filter(|(path, _)| path.extension().is_some_and(|e| e == "dat"))
+            .count()
+    };
+    let before = segments(&stream.disk);
+    stream.disk.set_faults(Faults {
+        capacity: Some(stream.disk.used() + MIB),
+        ..Faults::default()
+    });
+    stream.upkeep();
+    let warnings = stream.store.take_warnings();
+    assert!(
+        warnings.iter().any(|text| text.contains("rewriting")),
+        "{warnings:?}"
+    );
+    assert_eq!(segments(&stream.disk), before);
+}

@@ -5,7 +5,7 @@ pub(super) mod fill_rate;
 pub(super) mod newest;
 mod preallocate;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -150,15 +150,16 @@ impl Files {
         free.map(|(id, _)| *id).collect()
     }
 
-    /// Returns the groups that still need the oldest file.
-    pub(crate) fn pinning(&self, released: &HashMap<GroupId, LogIndex>) -> Vec<GroupId> {
-        let Some(oldest) = self.full.values().next() else {
-            return Vec::new();
-        };
+    /// Returns the groups that still need any of the `count` oldest files.
+    pub(crate) fn pinning(&self, count: usize, released: &HashMap<GroupId, LogIndex>) -> BTreeSet<GroupId> {
         let pins = |(group, highest): (&GroupId, &LogIndex)| {
             released.get(group).is_none_or(|r| r < highest).then_some(*group)
         };
-        oldest.highest.iter().filter_map(pins).collect()
+        let oldest = self.full.values().take(count);
+        oldest
+            .flat_map(|contents| &contents.highest)
+            .filter_map(pins)
+            .collect()
     }
 
     /// Frees the files that no group needs. A few are kept for recycling, the rest are removed.

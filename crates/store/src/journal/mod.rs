@@ -33,7 +33,7 @@ mod stats;
 mod witness;
 mod writer;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -177,7 +177,7 @@ pub(crate) struct Shared {
     committer: OnceLock<Box<dyn InlineCommitter>>,
     stats: Mutex<JournalStats>,
     /// Groups that pin old files and are asked to checkpoint.
-    pinning: Mutex<Vec<GroupId>>,
+    pinning: Mutex<BTreeSet<GroupId>>,
     full: AtomicBool,
     /// Whether the disk was full and the reserve has not been allocated again.
     out_of_space: AtomicBool,
@@ -427,7 +427,7 @@ impl Journal {
 
     /// Returns the groups that should checkpoint so that old files can be recycled.
     pub(crate) fn pinning(&self) -> Vec<GroupId> {
-        self.shared.pinning.lock().clone()
+        self.shared.pinning.lock().iter().copied().collect()
     }
 
     /// Whether `group` should checkpoint so that old files can be recycled.

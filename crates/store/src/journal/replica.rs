@@ -28,6 +28,8 @@ pub(crate) enum ReplicaKind {
         void_through: u64,
         /// Whether all earlier frames are void.
         restarts: bool,
+        /// Whether this is a purge of written entries only, which may be written ahead of frames that wait for space.
+        may_overtake: bool,
     },
 }
 
@@ -54,6 +56,7 @@ impl ReplicaFields {
             ReplicaKind::HardState {
                 void_through,
                 restarts,
+                ..
             } => (
                 Kind::HardState,
                 Frame::hard_state_field(void_through.max(released), restarts),
@@ -63,6 +66,13 @@ impl ReplicaFields {
 }
 
 impl Entry {
+    /// Whether this is an entry of a replica's log, and not its hard state.
+    pub(super) fn is_replica_entry(&self) -> bool {
+        self.replica
+            .as_ref()
+            .is_some_and(|replica| !replica.is_hard_state())
+    }
+
     /// Whether the entry stays in its round when a full disk makes the journal refuse messages.
     pub(super) const fn survives_full_disk(&self) -> bool {
         self.replica.is_some() || matches!(self.body, EntryBody::Command(_))
@@ -79,6 +89,31 @@ pub(crate) struct HardState {
     pub(crate) term: u64,
     pub(crate) index: LogIndex,
     pub(crate) vote: Bytes,
+}
+
+impl HardState {
+    /// A hard state from before a loss is not copied: the new LSN would hide the loss from its replica.
+    pub(super) const fn may_be_copied(&self, lost_lsn: u64) -> bool {
+        self.lsn > lost_lsn
+    }
+
+    pub(super) fn to_entry(&self, group: GroupId) -> Entry {
+        Entry {
+            group,
+            index: self.index,
+            body: EntryBody::Command(self.vote.clone()),
+            checksum: None,
+            replica: Some(Arc::new(ReplicaFields {
+                term: self.term,
+                kind: ReplicaKind::HardState {
+                    void_through: self.void_through,
+                    restarts: false,
+                    may_overtake: false,
+                },
+                log: None,
+            })),
+        }
+    }
 }
 
 /// Latest hard states of all replicas.
@@ -106,6 +141,10 @@ impl HardStates {
 
     pub(super) fn contains(&self, group: GroupId) -> bool {
         self.by_group.contains_key(&group)
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<&HardState> {
+        self.by_group.get(&group)
     }
 
     pub(super) fn remove(&mut self, group: GroupId) {
@@ -182,25 +221,11 @@ impl Writer {
             return;
         }
         let free = self.files.freeable(&self.released);
-        // Do not copy a hard state from before a loss: the new LSN would hide the loss from its replica.
         let lost = self.files.lost_lsn();
-        let needs_copy = |(_, state): &(&GroupId, &HardState)| state.lsn > lost && free.contains(&state.file);
+        let needs_copy =
+            |(_, state): &(&GroupId, &HardState)| state.may_be_copied(lost) && free.contains(&state.file);
         let to_copy = self.hard_states.by_group.iter().filter(needs_copy);
-        let copy = |(group, state): (&GroupId, &HardState)| Entry {
-            group: *group,
-            index: state.index,
-            body: EntryBody::Command(state.vote.clone()),
-            checksum: None,
-            replica: Some(Arc::new(ReplicaFields {
-                term: state.term,
-                kind: ReplicaKind::HardState {
-                    void_through: state.void_through,
-                    restarts: false,
-                },
-                log: None,
-            })),
-        };
-        let copy: Vec<Entry> = to_copy.map(copy).collect();
+        let copy: Vec<Entry> = to_copy.map(|(group, state)| state.to_entry(*group)).collect();
         if !copy.is_empty() {
             // After a failure the files stay, and the next release retries.
             let _ignored = self.write_round(&copy, true);

@@ -40,6 +40,8 @@ const LOW_SPACE_STEP_BYTES: u64 = 512 * 1024;
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
 const COMMAND_BYTES: u64 = 512 * 1024;
+/// Entries of replicas may use those bytes too, except for one part in this many, which is kept for purging their logs.
+const PURGE_SPACE_DIVISOR: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
@@ -308,10 +310,27 @@ impl Writer {
         COMMAND_BYTES.min(self.settings.file_bytes / 8)
     }
 
+    /// Allocated bytes that must stay free after `frames`.
+    fn spare_bytes(&self, frames: &[Entry], commands: bool) -> u64 {
+        if !commands {
+            self.command_bytes()
+        } else if frames.iter().any(Entry::is_replica_entry) {
+            self.command_bytes() / PURGE_SPACE_DIVISOR
+        } else {
+            0
+        }
+    }
+
+    /// Whether the disk is too full to allocate `bytes` in a new file.
+    fn is_too_full_for_file(&mut self, bytes: u64) -> bool {
+        let wanted = FRAMES_AT + bytes + LOW_SPACE_STEP_BYTES.min(self.settings.file_bytes);
+        self.shared.full.load(Ordering::Relaxed) && self.free_space.free(u64::MAX) < wanted
+    }
+
     /// Makes room for `frames` of `bytes`: rolls over when the file is full, and allocates space ahead. On a full disk
     /// commands stay in the current file.
     fn ensure_file(&mut self, frames: &[Entry], bytes: u64, commands: bool) -> Result<(), AppendError> {
-        let spare = if commands { 0 } else { self.command_bytes() };
+        let spare = self.spare_bytes(frames, commands);
         let is_next_ready = self.files.is_next_ready();
         let has_header = |c: &CurrentFile| c.reader.is_some() || !self.needs_replica_header;
         // Growing makes a sync wait for zeros and for the new length. So a file never grows beyond its configured size,
@@ -322,10 +341,15 @@ impl Writer {
         };
         let fits = |c: &CurrentFile| has_header(c) && has_room(c) && c.accepts(frames);
         if !self.current.as_ref().is_some_and(fits) {
-            let rolled = self.roll(self.next_owner().filter(|owner| continues(*owner, frames)));
+            // A rollover gives up the spare bytes of the current file, so the new one must be able to grow.
+            let rolled = if commands && spare > 0 && self.is_too_full_for_file(bytes + spare) {
+                Err(self.on_write_error(&io::ErrorKind::StorageFull.into()))
+            } else {
+                self.roll(self.next_owner().filter(|owner| continues(*owner, frames)))
+            };
             let stay = |c: &CurrentFile| {
                 let has_header = c.reader.is_some() || !self.needs_replica_header;
-                commands && c.at + bytes <= c.reserved && has_header && c.accepts(frames)
+                commands && c.at + bytes + spare <= c.reserved && has_header && c.accepts(frames)
             };
             match rolled {
                 Err(AppendError::Full) if self.current.as_ref().is_some_and(stay) => return Ok(()),

@@ -194,11 +194,22 @@ impl Log {
         state: &MutexGuard<'_, State>,
         done: Completion,
     ) -> SendResult {
+        self.queue_hard_state(journal, state, false, done)
+    }
+
+    fn queue_hard_state(
+        self: &Arc<Self>,
+        journal: &Journal,
+        state: &MutexGuard<'_, State>,
+        may_overtake: bool,
+        done: Completion,
+    ) -> SendResult {
         let restarts = state.slots.is_empty();
         let void_through = state.slots.void_through(journal.synced());
         let kind = ReplicaKind::HardState {
             void_through,
             restarts,
+            may_overtake,
         };
         let vote = EntryBody::Command(state.vote.clone());
         self.send(journal, state.slots.purged, kind, vote, done)
@@ -269,9 +280,15 @@ impl Log {
         if upto <= state.slots.purged.index {
             return;
         }
-        state.slots.purge(upto);
-        let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
-        submit(journal, state, [result]);
+        let written = state.slots.last_written();
+        // Unwritten entries may be waiting for the space that a purge of the written ones frees.
+        let is_split = state.slots.purged.index < written && written < upto && journal.is_full();
+        let mut purge = |upto| {
+            state.slots.purge(upto);
+            self.queue_hard_state(journal, &state, upto <= written, Box::new(|_| ()))
+        };
+        let results = [if is_split { purge(written) } else { Ok(()) }, purge(upto)];
+        submit(journal, state, results);
     }
 
     pub(super) fn restart(self: &Arc<Self>, journal: &Journal, at: LogId) {

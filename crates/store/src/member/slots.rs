@@ -128,6 +128,12 @@ impl Slots {
         })
     }
 
+    /// The last entry that the journal has written; without one, the last purged entry.
+    pub(super) fn last_written(&self) -> LogIndex {
+        let last = self.slots.iter().rposition(|slot| slot.lsn.is_some());
+        last.map_or(self.purged.index, |n| LogIndex(self.first().0 + n as u64))
+    }
+
     pub(super) fn term(&self, index: LogIndex) -> Option<u64> {
         let slot = index.0.checked_sub(self.first().0)?;
         self.slots.get(usize::try_from(slot).ok()?).map(|slot| slot.term)

@@ -1,5 +1,7 @@
 //! Tests of a replica's log against a simple model, on a simulated disk with power cuts.
 
+mod full_disk;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -369,31 +371,21 @@ fn unreplicated_stream_continues_as_a_replica() {
 }
 
 #[test]
-fn full_disk_defers_replica_entries() {
-    use crate::disk::sim::Faults;
-    let disk = SimDisk::default();
-    let store = open(&disk);
-    let log = store.member_group(GroupId(1)).unwrap();
-    let completed = Arc::new(AtomicUsize::new(0));
-    disk.set_faults(Faults {
-        capacity: Some(disk.used() + 20_000),
-        ..Faults::default()
-    });
-    for n in 1..=60 {
-        let completed = Arc::clone(&completed);
-        let done = move |outcome: Result<(), crate::AppendError>| {
-            outcome.unwrap();
-            completed.fetch_add(1, Ordering::Relaxed);
-        };
-        log.append(vec![record(at(1, n), 900)], Box::new(done));
+fn an_idle_group_in_the_oldest_file_does_not_hide_a_busy_one() {
+    let store = open(&SimDisk::default());
+    let [idle, busy, recent] = [1, 2, 3].map(|id| store.member_group(GroupId(id)).unwrap());
+    let append = |log: &MemberLog, n| {
+        log.append(vec![record(at(1, n), 900)], Box::new(|outcome| outcome.unwrap()));
         store.step();
-    }
-    assert!(log.is_full());
-    assert!(completed.load(Ordering::Relaxed) < 60, "the disk was not full");
-    disk.set_faults(Faults::default());
-    store.step();
-    assert_eq!(completed.load(Ordering::Relaxed), 60);
-    let after = open(&disk.crash(disk.operations(), Crash::Lose));
-    let log = after.member_group(GroupId(1)).unwrap();
-    assert_eq!(log.last(), Some(at(1, 60)));
+    };
+    append(&idle, 1);
+    (1..=60).for_each(|n| append(&busy, n));
+    append(&recent, 1);
+    busy.save(LogIndex(20), b"state");
+    busy.purge(at(1, 20));
+    store.flush();
+    assert_eq!(
+        [idle, busy, recent].map(|log| log.is_pinning()),
+        [true, true, false]
+    );
 }

@@ -110,21 +110,30 @@ impl Writer {
         !work.stop
     }
 
+    /// Retries the deferred entries, and then writes `pending`.
+    pub(super) fn write_entries(&mut self, pending: Vec<Pending>) {
+        // In rounds of their own, so that commands that would free space do not fail with them.
+        let deferred = std::mem::take(&mut self.deferred);
+        self.write_rounds(deferred);
+        self.write_rounds(pending);
+        self.write_purges_ahead();
+        // Only a direct write releases prestaged bodies, and these entries may have been refused or written buffered.
+        self.direct_writer.clear_staged();
+    }
+
     /// Writes `pending` in as many rounds as it takes.
-    pub(super) fn write_entries(&mut self, mut pending: Vec<Pending>) {
-        if !self.deferred.is_empty() {
-            // Deferred entries go first, to keep replicas' entries in order.
-            pending.splice(0..0, std::mem::take(&mut self.deferred));
-        }
-        while !pending.is_empty() {
+    fn write_rounds(&mut self, mut pending: Vec<Pending>) {
+        loop {
+            self.defer_in_order(&mut pending);
+            if pending.is_empty() {
+                return;
+            }
             let rest = split_round(&mut pending);
             *self.shared.writing_since.lock() = Some(Instant::now());
             self.commit_round(pending);
             *self.shared.writing_since.lock() = None;
             pending = rest;
         }
-        // Only a direct write releases prestaged bodies, and these entries may have been refused or written buffered.
-        self.direct_writer.clear_staged();
     }
 
     /// Sets the commit delay of the next group commit. Must run after `round` is synced and before it is acknowledged, so
@@ -260,14 +269,10 @@ impl Writer {
     }
 
     pub(crate) fn update_pinning(&self) {
-        let is_full = self.shared.full.load(Ordering::Relaxed) && self.files.full_count() > 0;
-        let over =
-            is_full || self.files.full_count() > self.settings.files_max || self.files.has_unencrypted();
-        *self.shared.pinning.lock() = if over {
-            self.files.pinning(&self.released)
-        } else {
-            Vec::new()
-        };
+        let excess = self.files.full_count().saturating_sub(self.settings.files_max);
+        let must_free_oldest = self.shared.full.load(Ordering::Relaxed) || self.files.has_unencrypted();
+        let count = excess.max(usize::from(must_free_oldest));
+        *self.shared.pinning.lock() = self.files.pinning(count, &self.released);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The parts of group commit: the main loop, rounds and their layout, delays, prestaging, inline commits, and retries.
 
 pub(super) mod commit_delay;
+mod deferred;
 pub(super) mod inline_commit;
 pub(super) mod layout;
 pub(super) mod linking;

@@ -3,6 +3,7 @@
 mod congestion;
 mod consumer_group;
 mod damage;
+mod full_disk;
 mod many;
 mod ordering;
 mod pauses;
@@ -12,7 +13,6 @@ mod upgrade;
 use std::pin::Pin;
 use std::time::Instant;
 
-use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
 use serde_json::json;
@@ -150,7 +150,13 @@ pub(crate) const ALL: &[Scenario] = &[
         name: "disk-full",
         about: "the leader's disk is full, then there is space again",
         is_selected: true,
-        run: |c| Box::pin(disk_full(c)),
+        run: |c| Box::pin(full_disk::filled_by_another_file(c)),
+    },
+    Scenario {
+        name: "disk-full-of-log",
+        about: "the log that is kept for a frozen server fills the leader's disk",
+        is_selected: true,
+        run: |c| Box::pin(full_disk::filled_by_retained_log(c)),
     },
     Scenario {
         name: "scale",
@@ -400,43 +406,6 @@ async fn registers(cluster: &mut Cluster) -> Outcome<String> {
     let seen = registers.end().await?;
     let told = finish(cluster, load, 3).await?;
     Ok(format!("{seen}; {told}"))
-}
-
-async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
-    if !can_cut() {
-        return Ok(ROOT.into());
-    }
-    cluster.limit_disks("160m")?;
-    cluster.start_all().await?;
-    let load = Load::begin(cluster, 3).await?;
-    settled(cluster, 3).await?;
-    let n = leader(cluster).await?;
-    let js = cluster.jetstream().await?;
-    let config = async_nats::jetstream::stream::Config {
-        name: "BULK".into(),
-        num_replicas: 3,
-        max_bytes: 8 << 20,
-        ..Default::default()
-    };
-    retry("the stream", || js.create_stream(config.clone())).await?;
-    let begin = Instant::now();
-    cluster.fill_disk(n, true)?;
-    // The journal's preallocated space has to be used up first.
-    eventually("the disk is full", RECOVERY_TIMEOUT, || async {
-        let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
-        // nats-server reports the operating system's error text.
-        let is_full =
-            cluster.log_contains(n, "storage is full")? || cluster.log_contains(n, "no space left")?;
-        Ok(is_full.then_some(()))
-    })
-    .await?;
-    load.makes_progress(RESUME_TIMEOUT).await?;
-    let gap = load.longest_gap(begin);
-    cluster.fill_disk(n, false)?;
-    cluster.await_health(n).await?;
-    load.makes_progress(RESUME_TIMEOUT).await?;
-    let told = finish(cluster, load, 3).await?;
-    Ok(format!("longest pause {gap:.1} s; {told}"))
 }
 
 /// Scales the stream to `replicas`, and waits until all are current.

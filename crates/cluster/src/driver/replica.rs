@@ -143,7 +143,12 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
 
     /// Purges the entries that a durable checkpoint covers.
     pub fn purge_log(&mut self, group: &mut StreamGroup) {
-        self.checkpoints.purge(group, self.raft.member());
+        let (member, log) = (self.raft.member(), self.raft.log().log());
+        self.checkpoints.purge(group, member);
+        // A full disk has no space for the next checkpoint, which would end the retention for an absent member.
+        if log.is_full() && log.is_pinning() && !self.is_suspended() {
+            member.force_purge_last_checkpoint();
+        }
     }
 
     /// Whether a durable checkpoint records the replica's log position. Starts a checkpoint if not.

@@ -21,6 +21,7 @@ mod leadership;
 mod log;
 mod machine;
 mod proposer;
+mod purge;
 mod recovery;
 mod replication;
 mod reporter;
@@ -38,7 +39,7 @@ use std::{fmt, io};
 
 use natterjack_store::{EntryBody, LogIndex, seeded};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{AsyncRuntime, Raft, RaftMetrics};
+use openraft::{AsyncRuntime, Raft};
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 
@@ -72,9 +73,6 @@ use types::MemberTypes;
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{Act, Flight, Heard, Lack, Mark, Way, What};
 
-/// How long a purge waits for openraft to register a checkpoint as its snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]
 pub struct Start {
@@ -96,6 +94,8 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     is_changing: AtomicBool,
     /// The last index that all members have. The leader computes it and sends it to the followers.
     min_matched: Arc<AtomicU64>,
+    /// Index of the last purged entry, shared with the log and the replication connections.
+    purged: Arc<AtomicU64>,
     lazy_replication: Arc<LazyReplication>,
     needs_snapshot: Mutex<Option<NeedsSnapshot>>,
     /// The term of a leadership transfer that its target did not complete.
@@ -182,7 +182,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             transport,
             voting: Arc::clone(&voting),
             conflicts: BTreeMap::new(),
-            purged,
+            purged: Arc::clone(&purged),
             min_matched: Arc::clone(&min_matched),
             lazy_replication: Arc::clone(&lazy_replication),
             deferred_flush: Arc::clone(&log.deferred_flush),
@@ -215,6 +215,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reporter,
             is_changing: AtomicBool::new(false),
             min_matched,
+            purged,
             lazy_replication,
             needs_snapshot: Mutex::default(),
             failed_transfer_term: AtomicU64::new(0),
@@ -281,59 +282,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     #[must_use]
     pub fn applied_state(&self) -> AppliedState {
         self.reporter.applied_state()
-    }
-
-    /// Records a durable checkpoint at `applied_state`, and purges the entries up to there that all members have.
-    pub fn checkpointed(&self, applied_state: AppliedState) {
-        self.update_min_matched();
-        self.purge(applied_state, Some(Arc::clone(&self.min_matched)));
-    }
-
-    /// Purges all entries up to the durable checkpoint at `applied_state`, even if a member lacks them, so that an
-    /// absent member cannot make the log grow without limit.
-    pub fn force_purge(&self, applied_state: AppliedState) {
-        self.purge(applied_state, None);
-    }
-
-    fn purge(&self, applied_state: AppliedState, min_matched: Option<Arc<AtomicU64>>) {
-        let at = applied_state.at.map_or(0, |at| at.index.0);
-        *self.machine.checkpoint.lock() = applied_state;
-        if at == 0 {
-            return;
-        }
-        let raft = self.raft.clone();
-        // openraft purges only up to its last snapshot, so it must register the checkpoint first.
-        drop(Rt::spawn(async move {
-            let _stopped = raft.trigger().snapshot().await;
-            let is_registered = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
-                metrics.snapshot.is_some_and(|last| last.index + 1 >= at)
-            };
-            let registered = raft
-                .wait(Some(SNAPSHOT_TIMEOUT))
-                .metrics(is_registered, "a checkpoint")
-                .await;
-            let upto = min_matched.map_or(at, |min_matched| min_matched.load(Ordering::Relaxed).min(at));
-            if registered.is_ok() && upto > 0 {
-                let _stopped = raft.trigger().purge_log(upto - 1).await;
-            }
-        }));
-    }
-
-    /// On the leader, computes the last index that all members have.
-    fn update_min_matched(&self) {
-        let status = self.status();
-        if status.leads {
-            let members = status.members.all();
-            // Count the leader too: its own disk may lack entries that a quorum has.
-            let counted = members
-                .iter()
-                .filter(|id| **id != self.me || status.matched.contains_key(id));
-            let last = |id| status.matched.get(id).copied().flatten();
-            let min_matched = counted.map(|id| last(id).map_or(0, |at| at.0)).min();
-            let fallback = if members.is_empty() { 0 } else { u64::MAX };
-            self.min_matched
-                .store(min_matched.unwrap_or(fallback), Ordering::Relaxed);
-        }
     }
 
     /// Performs an action that [`Elections`] has returned.

@@ -206,6 +206,10 @@ impl LogStorage for JournalLog {
         records.into_iter().map(from_store).collect()
     }
 
+    fn is_full(&self) -> bool {
+        self.log.is_full()
+    }
+
     fn read_blocks(&self, from: LogIndex) -> bool {
         self.log.read_blocks(from)
     }

@@ -99,6 +99,12 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
     /// When an entry cannot be read.
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>>;
 
+    /// Whether the disk is full, so that writes may be waiting for space.
+    #[doc(hidden)]
+    fn is_full(&self) -> bool {
+        false
+    }
+
     /// Whether a read from index `from` on has to wait for a disk.
     #[doc(hidden)]
     fn read_blocks(&self, _from: LogIndex) -> bool {
@@ -238,8 +244,10 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {
         let upto = Position::from_raft(upto);
-        self.purged.store(upto.index.0, Ordering::Release);
-        self.storage.purge(upto);
+        // The member may have purged further already.
+        if self.purged.fetch_max(upto.index.0, Ordering::Release) < upto.index.0 {
+            self.storage.purge(upto);
+        }
         Ok(())
     }
 }

@@ -65,6 +65,8 @@ struct State {
     durable: Image,
     queue: VecDeque<(Write, Option<Done>)>,
     is_syncing: bool,
+    /// While set, no write becomes durable.
+    is_full: bool,
     /// Whether the next sync reports an error.
     fails_next: bool,
     /// Incremented by each power cut. A sync from an earlier generation never completes.
@@ -109,6 +111,10 @@ impl SimLog {
         (state.current.vote, state.durable.vote) = (None, None);
     }
 
+    pub(super) fn set_full(&self, is_full: bool) {
+        self.state.lock().is_full = is_full;
+    }
+
     pub(super) fn fail_next_sync(&self) {
         self.state.lock().fails_next = true;
     }
@@ -133,6 +139,9 @@ impl SimLog {
             let mut state = self.state.lock();
             if state.generation != generation {
                 return;
+            }
+            if state.is_full {
+                continue;
             }
             let round: Vec<_> = state.queue.drain(..count).collect();
             round.iter().for_each(|(write, _)| state.durable.apply(write));
@@ -213,6 +222,10 @@ impl LogStorage for SimLog {
         state.durable.vote = Some(vote);
         drop(state);
         done(Ok(()));
+    }
+
+    fn is_full(&self) -> bool {
+        self.state.lock().is_full
     }
 
     fn doubts(&self) -> bool {

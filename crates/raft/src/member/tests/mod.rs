@@ -3,6 +3,7 @@
 mod disk;
 mod failover;
 mod faults;
+mod purge;
 mod reads;
 mod stores;
 mod tail;

@@ -1,0 +1,39 @@
+//! Tests of log compaction on a full disk.
+
+use super::*;
+
+#[test]
+fn a_full_disk_is_purged_while_a_vote_waits_and_the_absent_member_then_needs_a_snapshot() {
+    for seed in 0..4 {
+        SimRuntime::with_seed(seed).block_on(async move {
+            let world = World::<Recorder>::bootstrap(&ALL).await;
+            world.await_agreement().await;
+            let leader = world.leader().await;
+            let (full, absent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            world.power_cut(absent).await;
+            let missed = world.publish_until_committed(b"missed").await;
+            let member = world.member(full).unwrap();
+            let is_applied = || member.applied_state().at.is_some_and(|at| at.index == missed);
+            world.until("the entry is applied", is_applied).await;
+
+            let (disk, checkpoint) = (world.disk(full), member.applied_state());
+            let vote = disk.extent().vote;
+            disk.set_full(true);
+            world.power_cut(leader).await;
+            world.start(leader).await;
+            world.until("a vote waits", || disk.extent().vote != vote).await;
+            member.force_purge(checkpoint.clone());
+            assert_eq!(disk.extent().purged, checkpoint.at);
+
+            // Longer than an ordinary purge waits for openraft.
+            sleep(ms(25_000)).await;
+            world.power_cut(leader).await;
+            disk.set_full(false);
+            world.start(absent).await;
+            let returned = world.member(absent).unwrap();
+            world
+                .until("a snapshot is required", || returned.needs_snapshot().is_some())
+                .await;
+        });
+    }
+}

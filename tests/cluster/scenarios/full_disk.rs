@@ -1,0 +1,93 @@
+//! Scenarios in which a server's disk fills up.
+
+use std::time::Instant;
+
+use async_nats::jetstream::Context;
+use natterjack_tests::patient::retry;
+use natterjack_tests::{Outcome, eventually};
+use rustix::process::Signal;
+
+use super::{ROOT, finish};
+use crate::check::{RECOVERY_TIMEOUT, api, leader, settled};
+use crate::environment::network::can_cut;
+use crate::faults::RESUME_TIMEOUT;
+use crate::load::Load;
+use crate::servers::{Cluster, context};
+
+/// Creates a stream that needs only a small part of a disk.
+async fn create_bulk(js: &Context) -> Outcome {
+    let config = async_nats::jetstream::stream::Config {
+        name: "BULK".into(),
+        num_replicas: 3,
+        max_bytes: 8 << 20,
+        ..Default::default()
+    };
+    retry("the stream", || js.create_stream(config.clone())).await?;
+    Ok(())
+}
+
+pub(super) async fn filled_by_another_file(cluster: &mut Cluster) -> Outcome<String> {
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("160m")?;
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    let n = leader(cluster).await?;
+    let js = cluster.jetstream().await?;
+    create_bulk(&js).await?;
+    let begin = Instant::now();
+    cluster.fill_disk(n, true)?;
+    // The journal's preallocated space has to be used up first.
+    eventually("the disk is full", RECOVERY_TIMEOUT, || async {
+        let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
+        // nats-server reports the operating system's error text.
+        let is_full =
+            cluster.log_contains(n, "storage is full")? || cluster.log_contains(n, "no space left")?;
+        Ok(is_full.then_some(()))
+    })
+    .await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
+    let gap = load.longest_gap(begin);
+    cluster.fill_disk(n, false)?;
+    cluster.await_health(n).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("longest pause {gap:.1} s; {told}"))
+}
+
+/// A leader retains its log until its requests to a frozen follower have timed out, which is long enough to fill its disk.
+pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<String> {
+    /// Twice the size of a disk, in messages of 512 KiB.
+    const MESSAGES: u64 = 640;
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("160m")?;
+    cluster.start_all().await?;
+    let js = cluster.jetstream().await?;
+    create_bulk(&js).await?;
+    let info = api(&js, "STREAM.INFO.BULK", &serde_json::json!({})).await?;
+    let leader = cluster.find(info["cluster"]["leader"].as_str().ok_or("no leader")?)?;
+    let frozen = cluster.find(
+        info["cluster"]["replicas"][0]["name"]
+            .as_str()
+            .ok_or("no follower")?,
+    )?;
+    let js = context(cluster.client_of(leader).await?);
+    cluster.signal(frozen, Signal::STOP)?;
+    let begin = Instant::now();
+    for _ in 0..MESSAGES {
+        eventually("a message is stored", RECOVERY_TIMEOUT, || async {
+            Ok(js.publish("BULK", vec![7; 512 << 10].into()).await?.await.ok())
+        })
+        .await?;
+    }
+    let took = begin.elapsed().as_secs_f64();
+    cluster.signal(frozen, Signal::CONT)?;
+    for n in 0..cluster.nodes.len() {
+        cluster.await_health(n).await?;
+    }
+    Ok(format!("twice the size of a disk passed through in {took:.1} s"))
+}

@@ -157,7 +157,11 @@ impl RaftChannel {
             Some(Item::Failed(text)) => self.session.on_reply(n, Err(io::Error::other(text))),
             Some(Item::Heartbeat(heartbeat)) => {
                 self.echo.receive(&heartbeat, self.peers.now());
+                let is_disk_full = heartbeat.disk_full;
                 self.peers.on_heartbeat(self.peer, self.incarnation, heartbeat);
+                if is_disk_full {
+                    self.peers.update_full_disks();
+                }
             }
             Some(call @ (Item::Raft(_) | Item::Request(_))) => return Ok(self.spawn_call(n, call)),
             Some(Item::Hello(_) | Item::Piece(_)) | None => {}

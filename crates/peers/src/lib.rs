@@ -366,6 +366,16 @@ impl Peers {
         self.is_disk_hung.store(is_hung, Ordering::Relaxed);
     }
 
+    /// Announces a full disk without waiting for the next heartbeat. Until leaders know of it, their messages use up the
+    /// space that is reserved for deletions.
+    pub fn report_full_disk(&self) {
+        if !self.is_disk_full.swap(true, Ordering::Relaxed) {
+            self.update_full_disks();
+            // Makes every control channel send a heartbeat.
+            self.led_groups.send_modify(|_| {});
+        }
+    }
+
     /// Whether this server's disk is full or hangs.
     pub fn cannot_write(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed) || self.is_disk_hung.load(Ordering::Relaxed)

@@ -3,9 +3,11 @@
 use std::time::Instant;
 
 use async_nats::jetstream::Context;
+use bytes::Bytes;
 use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::{ROOT, finish};
 use crate::check::{RECOVERY_TIMEOUT, api, leader, settled};
@@ -14,15 +16,36 @@ use crate::faults::RESUME_TIMEOUT;
 use crate::load::Load;
 use crate::servers::{Cluster, context};
 
-/// Creates a stream that needs only a small part of a disk.
-async fn create_bulk(js: &Context) -> Outcome {
+/// Size limit of a stream that needs only a small part of a disk.
+const SMALL_BYTES: i64 = 8 << 20;
+
+async fn create_bulk(js: &Context, max_bytes: i64) -> Outcome {
     let config = async_nats::jetstream::stream::Config {
         name: "BULK".into(),
         num_replicas: 3,
-        max_bytes: 8 << 20,
+        max_bytes,
         ..Default::default()
     };
     retry("the stream", || js.create_stream(config.clone())).await?;
+    Ok(())
+}
+
+fn bulk_payload() -> Bytes {
+    vec![7; 512 << 10].into()
+}
+
+async fn store_bulk(js: &Context) -> Outcome {
+    eventually("a message is stored", RECOVERY_TIMEOUT, || async {
+        Ok(js.publish("BULK", bulk_payload()).await?.await.ok())
+    })
+    .await?;
+    Ok(())
+}
+
+async fn await_all_healthy(cluster: &Cluster) -> Outcome {
+    for n in 0..cluster.nodes.len() {
+        cluster.await_health(n).await?;
+    }
     Ok(())
 }
 
@@ -36,12 +59,12 @@ pub(super) async fn filled_by_another_file(cluster: &mut Cluster) -> Outcome<Str
     settled(cluster, 3).await?;
     let n = leader(cluster).await?;
     let js = cluster.jetstream().await?;
-    create_bulk(&js).await?;
+    create_bulk(&js, SMALL_BYTES).await?;
     let begin = Instant::now();
     cluster.fill_disk(n, true)?;
     // The journal's preallocated space has to be used up first.
     eventually("the disk is full", RECOVERY_TIMEOUT, || async {
-        let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
+        let _full = js.publish("BULK", bulk_payload()).await?.await;
         // nats-server reports the operating system's error text.
         let is_full =
             cluster.log_contains(n, "storage is full")? || cluster.log_contains(n, "no space left")?;
@@ -67,8 +90,8 @@ pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<Str
     cluster.limit_disks("160m")?;
     cluster.start_all().await?;
     let js = cluster.jetstream().await?;
-    create_bulk(&js).await?;
-    let info = api(&js, "STREAM.INFO.BULK", &serde_json::json!({})).await?;
+    create_bulk(&js, SMALL_BYTES).await?;
+    let info = api(&js, "STREAM.INFO.BULK", &json!({})).await?;
     let leader = cluster.find(info["cluster"]["leader"].as_str().ok_or("no leader")?)?;
     let frozen = cluster.find(
         info["cluster"]["replicas"][0]["name"]
@@ -79,15 +102,39 @@ pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<Str
     cluster.signal(frozen, Signal::STOP)?;
     let begin = Instant::now();
     for _ in 0..MESSAGES {
-        eventually("a message is stored", RECOVERY_TIMEOUT, || async {
-            Ok(js.publish("BULK", vec![7; 512 << 10].into()).await?.await.ok())
-        })
-        .await?;
+        store_bulk(&js).await?;
     }
     let took = begin.elapsed().as_secs_f64();
     cluster.signal(frozen, Signal::CONT)?;
-    for n in 0..cluster.nodes.len() {
-        cluster.await_health(n).await?;
-    }
+    await_all_healthy(cluster).await?;
     Ok(format!("twice the size of a disk passed through in {took:.1} s"))
+}
+
+/// The storage limit is above the size of the disks, so a stream without limits fills them all.
+pub(super) async fn all_filled_by_a_stream(cluster: &mut Cluster) -> Outcome<String> {
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("160m")?;
+    cluster.start_all().await?;
+    let js = cluster.jetstream().await?;
+    create_bulk(&js, -1).await?;
+    for operation in ["STREAM.PURGE.BULK", "STREAM.DELETE.BULK"] {
+        store_bulk(&js).await?;
+        eventually("messages are refused", RECOVERY_TIMEOUT, || async {
+            loop {
+                if let Err(error) = js.publish("BULK", bulk_payload()).await?.await {
+                    return Ok(error.to_string().contains("no space left").then_some(()));
+                }
+            }
+        })
+        .await?;
+        eventually(operation, RECOVERY_TIMEOUT, || async {
+            let reply = api(&js, operation, &json!({})).await.unwrap_or_default();
+            Ok((reply["success"] == true).then_some(()))
+        })
+        .await?;
+        await_all_healthy(cluster).await?;
+    }
+    Ok("a purge and a deletion freed the disks".into())
 }

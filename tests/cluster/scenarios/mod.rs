@@ -159,6 +159,12 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(full_disk::filled_by_retained_log(c)),
     },
     Scenario {
+        name: "all-disks-full",
+        about: "a stream fills every disk, and is purged and then deleted",
+        is_selected: true,
+        run: |c| Box::pin(full_disk::all_filled_by_a_stream(c)),
+    },
+    Scenario {
         name: "scale",
         about: "a stream goes from one replica to three and back",
         is_selected: true,

@@ -32,6 +32,9 @@ pub(crate) trait GroupNetwork: Network {
     /// Sends the stream's leader a report on the consumers that this server serves.
     fn report(&self, _member: &Member, _report: Vec<u8>) {}
 
+    /// Tells the peers that this server's disk is full.
+    fn report_full_disk(&self) {}
+
     /// Whether so many peers have a full disk that the group cannot commit messages.
     fn lacks_space(&self, _member: &Member) -> bool {
         false
@@ -104,6 +107,10 @@ impl GroupNetwork for PeerNetwork {
         if let Some(leader) = member.status().leader {
             meta::send_report(&self.peers, Topic::ConsumerReport, self.group, leader, &report);
         }
+    }
+
+    fn report_full_disk(&self) {
+        self.peers.report_full_disk();
     }
 
     fn lacks_space(&self, member: &Member) -> bool {

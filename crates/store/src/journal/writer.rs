@@ -40,8 +40,6 @@ const LOW_SPACE_STEP_BYTES: u64 = 512 * 1024;
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
 const COMMAND_BYTES: u64 = 512 * 1024;
-/// Entries of replicas may use those bytes too, except for one part in this many, which is kept for purging their logs.
-const PURGE_SPACE_DIVISOR: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
@@ -310,12 +308,15 @@ impl Writer {
         COMMAND_BYTES.min(self.settings.file_bytes / 8)
     }
 
-    /// Allocated bytes that must stay free after `frames`.
+    /// Allocated bytes that must stay free after `frames`. On a full disk, messages of replicas may use half of the space
+    /// for commands, and their commands all but an eighth, which is kept for purging their logs.
     fn spare_bytes(&self, frames: &[Entry], commands: bool) -> u64 {
         if !commands {
             self.command_bytes()
+        } else if !frames.iter().all(|f| is_command(&f.body)) {
+            self.command_bytes() / 2
         } else if frames.iter().any(Entry::is_replica_entry) {
-            self.command_bytes() / PURGE_SPACE_DIVISOR
+            self.command_bytes() / 8
         } else {
             0
         }

@@ -84,6 +84,9 @@ impl StreamTask {
         let Some(event) = replication.driver.raft.accept(event) else {
             return;
         };
+        if replication.driver.raft.log().log().is_full() {
+            replication.network.report_full_disk();
+        }
         let previous_term = replication.driver.replica.leads();
         let payload = match &event {
             Event::Committed { what: payload, .. } => Some(payload),

@@ -1,28 +1,48 @@
 //! Frames of replicas that wait for space on a full disk. A raft log cannot have gaps, so they are never refused, and
-//! are written in order.
+//! those of a group are written in order.
 //!
 //! The space that they need may be in journal files that only a purge frees, and a purge is a frame behind them. So the
 //! new start of the log is written ahead, with the last written vote, into space that entries leave free.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::round::is_command;
 use crate::ids::GroupId;
 use crate::journal::Pending;
 use crate::journal::replica::{HardState, ReplicaKind};
 use crate::journal::writer::Writer;
 
 impl Writer {
-    /// Defers the frames of replicas in `pending` if earlier ones are waiting, since a smaller round might still fit.
+    /// Writes the deferred frames, and then `pending`. Messages of replicas get rounds of their own, so that commands that
+    /// would free space, such as the meta group's, do not fail with them.
+    pub(super) fn retry_deferred(&mut self, mut pending: Vec<Pending>) {
+        let mut replicas = std::mem::take(&mut self.deferred);
+        replicas.extend(pending.extract_if(.., |item| item.replica.is_some()));
+        let mut with_messages = BTreeSet::new();
+        let (from_first_message, commands) = replicas.into_iter().partition(|item| {
+            if !is_command(&item.body) {
+                with_messages.insert(item.group);
+            }
+            with_messages.contains(&item.group)
+        });
+        for items in [commands, from_first_message, pending] {
+            self.write_rounds(items);
+        }
+        self.write_purges_ahead();
+    }
+
+    /// Defers the frames in `pending` whose group has deferred frames, since a smaller round might still fit.
     pub(super) fn defer_in_order(&mut self, pending: &mut Vec<Pending>) {
         if !self.deferred.is_empty() {
-            let replicas = pending.extract_if(.., |item| item.replica.is_some());
-            self.deferred.extend(replicas);
+            let groups: BTreeSet<_> = self.deferred.iter().map(|item| item.group).collect();
+            let must_wait = |item: &mut Pending| item.replica.is_some() && groups.contains(&item.group);
+            self.deferred.extend(pending.extract_if(.., must_wait));
         }
     }
 
     /// Writes the latest deferred purge of each group ahead of the other deferred frames.
-    pub(super) fn write_purges_ahead(&mut self) {
+    fn write_purges_ahead(&mut self) {
         let mut purges = BTreeMap::<GroupId, HardState>::new();
         for item in self.deferred.iter_mut().rev() {
             let Some(replica) = item.replica.as_mut().filter(|r| r.is_hard_state()) else {

@@ -110,19 +110,19 @@ impl Writer {
         !work.stop
     }
 
-    /// Retries the deferred entries, and then writes `pending`.
+    /// Writes `pending` and any deferred entries.
     pub(super) fn write_entries(&mut self, pending: Vec<Pending>) {
-        // In rounds of their own, so that commands that would free space do not fail with them.
-        let deferred = std::mem::take(&mut self.deferred);
-        self.write_rounds(deferred);
-        self.write_rounds(pending);
-        self.write_purges_ahead();
+        if self.deferred.is_empty() {
+            self.write_rounds(pending);
+        } else {
+            self.retry_deferred(pending);
+        }
         // Only a direct write releases prestaged bodies, and these entries may have been refused or written buffered.
         self.direct_writer.clear_staged();
     }
 
     /// Writes `pending` in as many rounds as it takes.
-    fn write_rounds(&mut self, mut pending: Vec<Pending>) {
+    pub(super) fn write_rounds(&mut self, mut pending: Vec<Pending>) {
         loop {
             self.defer_in_order(&mut pending);
             if pending.is_empty() {

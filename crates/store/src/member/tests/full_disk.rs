@@ -182,11 +182,13 @@ fn a_purge_overtakes_a_waiting_vote_safely_at_any_power_cut() {
 }
 
 #[test]
-fn waiting_entries_do_not_block_the_commands_of_an_unreplicated_group() {
+fn waiting_entries_do_not_block_the_commands_of_other_groups() {
     let filled = Filled::new(20_000);
     let group = filled.store.group(GroupId(2)).unwrap();
     let command = EntryBody::Command(b"purge".as_slice().into());
     group.append(command, false, filled.done()).unwrap();
+    let replica = filled.store.member_group(GroupId(3)).unwrap();
+    replica.append(vec![record(at(1, 1), 600)], filled.done());
     filled.store.step();
     assert_eq!(filled.waiting(), 1);
 }

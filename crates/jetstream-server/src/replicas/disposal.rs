@@ -43,11 +43,15 @@ impl JsAccount {
         else {
             return;
         };
+        let log = replication.driver.raft.log().log();
+        if disposal == Disposal::Delete {
+            // The member cannot stop while its vote waits for space.
+            log.close();
+        }
         replication.driver.member().stop().await;
         for member in stream.all_members() {
             member.stop().await;
         }
-        let log = replication.driver.raft.log().log();
         if let Err(why) = self
             .jetstream
             .dispose(group_id, stream.group, group, log, disposal)

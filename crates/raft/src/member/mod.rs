@@ -175,8 +175,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
         let (min_matched, lazy_replication, recovering_peers) = Default::default();
-        let call = recovery::caller(transport.clone());
-        let owner = transport.clone();
+        let (call, owner) = (recovery::caller(transport.clone()), transport.clone());
         let is_managed = move || owner.is_recovery_managed();
         let network = Network {
             transport,

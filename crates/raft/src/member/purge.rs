@@ -40,7 +40,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             return;
         };
         let (at, storage) = (position.index.0, &self.recovery.storage);
-        // A full disk cannot wait for openraft. That postpones a purge until its requests to an absent member have timed
+        // A full disk cannot wait for openraft, which postpones a purge until its requests to an absent member have timed
         // out, and does nothing at all while its vote waits for space.
         let is_direct = min_matched.is_none() && storage.is_full();
         if is_direct {

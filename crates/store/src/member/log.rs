@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -46,6 +47,7 @@ pub(crate) struct RecoveredLog {
 pub(crate) struct Log {
     pub(crate) id: GroupId,
     damage: Option<&'static str>,
+    is_closed: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -103,6 +105,7 @@ impl Log {
         Self {
             id,
             damage,
+            is_closed: AtomicBool::new(false),
             state: Mutex::new(State {
                 vote,
                 slots,
@@ -114,6 +117,14 @@ impl Log {
 
     pub(crate) const fn damage(&self) -> Option<&'static str> {
         self.damage
+    }
+
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     pub(super) fn renew(
@@ -197,6 +208,7 @@ impl Log {
         self.queue_hard_state(journal, state, false, done)
     }
 
+    /// See [`ReplicaKind::HardState`] for `may_overtake`.
     fn queue_hard_state(
         self: &Arc<Self>,
         journal: &Journal,

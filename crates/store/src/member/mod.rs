@@ -237,8 +237,17 @@ impl MemberLog {
         self.context.journal.is_full()
     }
 
+    /// Fails all writes that the journal has not begun, for a group that is about to be deleted. On a full disk they
+    /// would wait for the space that the deletion frees.
+    #[doc(hidden)]
+    pub fn close(&self) {
+        self.log.close();
+    }
+
     /// Releases all journal entries of the group after it was deleted.
     pub fn release(&self) {
+        // A later hard state would register the group again, and pin its files.
+        self.close();
         self.context.journal.release(self.log.id, None);
     }
 }

@@ -1,5 +1,5 @@
-//! Frames of replicas that wait for space on a full disk. A raft log cannot have gaps, so they are never refused, and
-//! those of a group are written in order.
+//! Frames of replicas that wait for space on a full disk. A raft log cannot have gaps, so they are refused only once
+//! their log is closed, and those of a group are written in order.
 //!
 //! The space that they need may be in journal files that only a purge frees, and a purge is a frame behind them. So the
 //! new start of the log is written ahead, with the last written vote, into space that entries leave free.

@@ -56,13 +56,15 @@ impl Round {
         round
     }
 
-    /// Adds an entry, which is refused if it depends on a refused one.
+    /// Adds an entry, which is refused if it depends on a refused one, or its log is closed.
     fn push(&mut self, item: Pending) {
         let is_messages = !is_command(&item.body) && item.replica.is_none();
-        let is_written = item
-            .refused
-            .as_ref()
-            .is_none_or(|refused| !refused.load(Ordering::Acquire));
+        let log = item.replica.as_ref().and_then(|replica| replica.log.as_ref());
+        let is_written = log.is_none_or(|log| !log.is_closed())
+            && item
+                .refused
+                .as_ref()
+                .is_none_or(|refused| !refused.load(Ordering::Acquire));
         if is_written {
             self.sync_waiters += item.waiters();
             self.bytes += body_bytes(&item.body).len();

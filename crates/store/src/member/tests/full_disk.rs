@@ -57,7 +57,7 @@ impl Filled {
         filled.store.flush();
         leave_free(&filled.disk, free_bytes);
         while filled.waiting() == 0 {
-            filled.append(300);
+            filled.append(50);
             // A failed write releases the reserve for the next attempt.
             filled.store.step();
         }
@@ -188,7 +188,28 @@ fn waiting_entries_do_not_block_the_commands_of_other_groups() {
     let command = EntryBody::Command(b"purge".as_slice().into());
     group.append(command, false, filled.done()).unwrap();
     let replica = filled.store.member_group(GroupId(3)).unwrap();
-    replica.append(vec![record(at(1, 1), 600)], filled.done());
+    replica.append(vec![record(at(1, 1), 1)], filled.done());
     filled.store.step();
     assert_eq!(filled.waiting(), 1);
+}
+
+#[test]
+fn the_waiting_frames_of_a_deleted_group_fail_and_pin_no_file() {
+    let filled = Filled::new(20_000);
+    let (sender, outcomes) = std::sync::mpsc::channel();
+    let done = || -> Completion {
+        let sender = sender.clone();
+        Box::new(move |outcome| sender.send(outcome.is_ok()).unwrap())
+    };
+    let deleted = filled.store.member_group(GroupId(2)).unwrap();
+    deleted.append(vec![messages(1, 5000)], done());
+    deleted.save_vote(b"vote".as_slice().into(), done());
+    filled.store.step();
+    assert!(outcomes.try_recv().is_err());
+    deleted.release();
+    filled.store.step();
+    assert_eq!(outcomes.try_iter().collect::<Vec<_>>(), [false, false]);
+    filled.disk.set_faults(Faults::default());
+    (0..SAVED).for_each(|_| filled.append(5000));
+    assert!(filled.log.is_pinning() && !deleted.is_pinning());
 }

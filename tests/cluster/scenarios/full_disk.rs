@@ -131,7 +131,9 @@ pub(super) async fn all_filled_by_a_stream(cluster: &mut Cluster) -> Outcome<Str
         .await?;
         eventually(operation, RECOVERY_TIMEOUT, || async {
             let reply = api(&js, operation, &json!({})).await.unwrap_or_default();
-            Ok((reply["success"] == true).then_some(()))
+            // A full meta leader hands over, which can lose the reply to a deletion that was committed.
+            let was_deleted = operation.contains("DELETE") && reply["error"]["code"] == 404;
+            Ok((reply["success"] == true || was_deleted).then_some(()))
         })
         .await?;
         await_all_healthy(cluster).await?;

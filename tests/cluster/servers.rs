@@ -216,6 +216,10 @@ impl Cluster {
                 self.start(n)?;
             }
         }
+        self.await_all_healthy().await
+    }
+
+    pub(crate) async fn await_all_healthy(&self) -> Outcome {
         for n in 0..self.nodes.len() {
             self.await_health(n).await?;
         }

@@ -42,13 +42,6 @@ async fn store_bulk(js: &Context) -> Outcome {
     Ok(())
 }
 
-async fn await_all_healthy(cluster: &Cluster) -> Outcome {
-    for n in 0..cluster.nodes.len() {
-        cluster.await_health(n).await?;
-    }
-    Ok(())
-}
-
 pub(super) async fn filled_by_another_file(cluster: &mut Cluster) -> Outcome<String> {
     if !can_cut() {
         return Ok(ROOT.into());
@@ -106,7 +99,7 @@ pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<Str
     }
     let took = begin.elapsed().as_secs_f64();
     cluster.signal(frozen, Signal::CONT)?;
-    await_all_healthy(cluster).await?;
+    cluster.await_all_healthy().await?;
     Ok(format!("twice the size of a disk passed through in {took:.1} s"))
 }
 
@@ -136,7 +129,7 @@ pub(super) async fn all_filled_by_a_stream(cluster: &mut Cluster) -> Outcome<Str
             Ok((reply["success"] == true || was_deleted).then_some(()))
         })
         .await?;
-        await_all_healthy(cluster).await?;
+        cluster.await_all_healthy().await?;
     }
     Ok("a purge and a deletion freed the disks".into())
 }

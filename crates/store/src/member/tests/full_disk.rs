@@ -122,7 +122,12 @@ impl Filled {
 #[test]
 fn entries_wait_until_there_is_space() {
     let filled = Filled::new(20_000);
-    (0..40).for_each(|_| filled.append(900));
+    for _ in 0..60 {
+        let entry = record(at(1, filled.last() + 1), 900);
+        filled.log.append(vec![entry], filled.done());
+        filled.store.step();
+    }
+    assert_eq!(filled.waiting(), 61);
     filled.disk.set_faults(Faults::default());
     filled.store.step();
     filled.assert_durable();

@@ -40,8 +40,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             return;
         };
         let (at, storage) = (position.index.0, &self.recovery.storage);
-        // A full disk cannot wait for openraft, which postpones a purge until its requests to an absent member have timed
-        // out, and does nothing at all while its vote waits for space.
+        // On a full disk, purge the storage directly. openraft postpones a purge until its requests to an absent member have
+        // timed out, and is blocked while saving a vote waits for space.
         let is_direct = min_matched.is_none() && storage.is_full();
         if is_direct {
             if self.purged.fetch_max(at, Ordering::Release) >= at {
@@ -60,7 +60,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
                 match wait.metrics(is_registered, "a checkpoint").await {
                     Ok(_) => break,
-                    // It must learn of a direct purge, or it would never ask a lagging member to install a snapshot.
+                    // Retry: until openraft knows of a direct purge, it sends no snapshot to a lagging member.
                     Err(WaitError::Timeout(..)) if is_direct && is_running => {}
                     Err(_) => return,
                 }

@@ -308,8 +308,8 @@ impl Writer {
         COMMAND_BYTES.min(self.settings.file_bytes / 8)
     }
 
-    /// Allocated bytes that must stay free after `frames`. On a full disk, messages of replicas may use half of the space
-    /// for commands, and their commands all but an eighth, which is kept for purging their logs.
+    /// Allocated bytes that must stay free after `frames`. Normally that is the whole command reserve. On a full disk,
+    /// replicated messages leave half of it. Replicated commands leave an eighth, so that a log purge can still be written.
     fn spare_bytes(&self, frames: &[Entry], commands: bool) -> u64 {
         if !commands {
             self.command_bytes()

@@ -246,7 +246,7 @@ impl MemberLog {
 
     /// Releases all journal entries of the group after it was deleted.
     pub fn release(&self) {
-        // A later hard state would register the group again, and pin its files.
+        // A hard state written after the release would undo it, and the journal files would not be freed.
         self.close();
         self.context.journal.release(self.log.id, None);
     }

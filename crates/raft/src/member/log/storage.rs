@@ -244,7 +244,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {
         let upto = Position::from_raft(upto);
-        // The member may have purged further already.
+        // On a full disk `Member::force_purge` bypasses openraft, so the log may already start after `upto`.
         if self.purged.fetch_max(upto.index.0, Ordering::Release) < upto.index.0 {
             self.storage.purge(upto);
         }

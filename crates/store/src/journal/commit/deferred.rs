@@ -1,8 +1,8 @@
 //! Frames of replicas that wait for space on a full disk. A raft log cannot have gaps, so they are refused only once
 //! their log is closed, and those of a group are written in order.
 //!
-//! The space that they need may be in journal files that only a purge frees, and a purge is a frame behind them. So the
-//! new start of the log is written ahead, with the last written vote, into space that entries leave free.
+//! A log purge frees journal files, but its hard state frame is queued behind the deferred entries, which would deadlock.
+//! So a copy of that frame is written first, into reserved space. The copy has the last written vote, not a deferred one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl Writer {
         self.write_purges_ahead();
     }
 
-    /// Defers the frames in `pending` whose group has deferred frames, since a smaller round might still fit.
+    /// Defers the frames in `pending` whose group has deferred frames, or a smaller round could be written out of order.
     pub(super) fn defer_in_order(&mut self, pending: &mut Vec<Pending>) {
         if !self.deferred.is_empty() {
             let groups: BTreeSet<_> = self.deferred.iter().map(|item| item.group).collect();

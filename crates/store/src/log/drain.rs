@@ -56,6 +56,8 @@ pub(super) struct Jobs {
     pub(super) unwritten: Arc<AtomicUsize>,
     pub(super) sealing: Vec<(SegmentId, Outcome<io::Result<Sealed>>)>,
     pub(super) rewriting: Option<RewriteJob>,
+    /// Earliest time of the next rewrite after a failed one, nanoseconds.
+    pub(super) rewrite_retry_ns: Option<i64>,
     /// Sealed segments that still need an index.
     pub(super) unindexed: Vec<SegmentId>,
     pub(super) checkpoint: Option<Outcome<io::Result<LogIndex>>>,
@@ -374,7 +376,7 @@ impl StreamLog {
         // Rewritten segments are installed first, so that erasures find them under their new name.
         let checkpoint = self.jobs.checkpoint.as_ref().and_then(Outcome::take);
         self.collect_sealed();
-        self.collect_rewritten();
+        self.collect_rewritten(now_ns);
         if let Some(outcome) = checkpoint {
             self.finish_checkpoint(outcome, now_ns);
         }

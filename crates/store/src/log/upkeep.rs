@@ -112,6 +112,7 @@ impl StreamLog {
         drain
             .into_iter()
             .chain(checkpoint)
+            .chain(self.jobs.rewrite_retry_ns)
             .chain(self.read_cache.next_expiry_ns())
             .chain(self.verify.next_ns())
             .min()

@@ -30,9 +30,19 @@ pub(crate) fn batch_of<P: AsRef<[u8]>>(seqs: Range<u64>, payload: impl Fn(u64) -
 /// # Errors
 /// Why it is not on disk.
 pub(crate) fn commit(group: &Log, body: EntryBody) -> Result<Committed, AppendError> {
+    commit_with(group, body, || ())
+}
+
+/// Like [`commit`], but runs `step` before it waits, for a store without threads.
+pub(crate) fn commit_with(
+    group: &Log,
+    body: EntryBody,
+    step: impl FnOnce(),
+) -> Result<Committed, AppendError> {
     let (sender, receiver) = mpsc::channel();
     let done = Box::new(move |outcome| sender.send(outcome).expect("the test waits"));
     let index = group.append(body.clone(), false, done)?;
+    step();
     receiver.recv().expect("the journal answers")?;
     Ok(Committed { index, body })
 }

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use crate::ids::Seq;
 use crate::log::checkpoint::Erase;
+use crate::log::drain::RETRY_NS;
 use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::record::RecordView;
 use crate::segment::data::Data;
@@ -73,7 +74,8 @@ impl StreamLog {
 
     /// Starts to rewrite one segment that is sparse, split into small blocks, or unencrypted in an encrypted store.
     pub(super) fn start_rewrite(&mut self, now_ns: i64) {
-        if self.jobs.rewriting.is_some() {
+        self.jobs.rewrite_retry_ns.take_if(|due_ns| *due_ns <= now_ns);
+        if self.jobs.rewriting.is_some() || self.jobs.rewrite_retry_ns.is_some() {
             return;
         }
         let must_encrypt = self.storage == Storage::File && self.context.pool.vault.is_some();
@@ -122,7 +124,7 @@ impl StreamLog {
         self.jobs.rewriting = Some(RewriteJob { old, new, outcome });
     }
 
-    pub(crate) fn collect_rewritten(&mut self) {
+    pub(crate) fn collect_rewritten(&mut self, now_ns: i64) {
         let Some(outcome) = self.jobs.rewriting.as_ref().and_then(|r| r.outcome.take()) else {
             return;
         };
@@ -136,6 +138,7 @@ impl StreamLog {
                     "group {}: rewriting a segment failed: {error}",
                     self.group
                 ));
+                self.jobs.rewrite_retry_ns = Some(now_ns.saturating_add(RETRY_NS));
                 return;
             }
         };

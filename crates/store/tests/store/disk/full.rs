@@ -15,7 +15,7 @@ use natterjack_store::{
     Purge, Seq, Store, StoreOptions, StreamOptions,
 };
 
-use crate::commit::commit;
+use crate::commit::{commit, commit_with};
 
 const CAPACITY: u64 = 400_000;
 const MIB: u64 = 1024 * 1024;
@@ -58,6 +58,10 @@ impl Stream {
             ..Faults::default()
         });
         let store = Store::open(Arc::new(disk.clone()), Path::new("/s"), options).unwrap();
+        Self::create(disk, store, segment_bytes)
+    }
+
+    fn create(disk: SimDisk, store: Store, segment_bytes: u64) -> Self {
         let stream = StreamOptions {
             segment_bytes,
             ..StreamOptions::default()
@@ -74,7 +78,7 @@ impl Stream {
 
     fn publish(&mut self) -> Result<(), AppendError> {
         let batch = one(self.log.state().last_seq.next());
-        let entry = commit(&self.group, EntryBody::Messages(batch))?;
+        let entry = commit_with(&self.group, EntryBody::Messages(batch), || self.store.step())?;
         self.log.append(&entry, &mut IgnoreRemoved);
         Ok(())
     }
@@ -314,9 +318,12 @@ fn a_stream_without_anything_to_free_leaves_the_reserve_to_one_that_was_purged()
     store.shutdown();
 }
 
-#[test]
-fn a_failed_rewrite_leaves_no_partial_file() {
-    let mut stream = Stream::open(256 * MIB, &StoreOptions::default(), 4 * MIB);
+/// Returns a stream whose first segment is sparse, on a disk without room for its copy. The store has no threads, since
+/// the journal's preallocation would take and release space meanwhile.
+fn sparse_stream_without_room() -> Stream {
+    let disk = SimDisk::default();
+    let store = Store::open_stepped(Arc::new(disk.clone()), Path::new("/s"), &StoreOptions::default());
+    let mut stream = Stream::create(disk, store.unwrap(), 4 * MIB);
     (0..2500).for_each(|_| stream.publish().unwrap());
     (0..2).for_each(|_| stream.upkeep());
     let most = Purge {
@@ -324,22 +331,47 @@ fn a_failed_rewrite_leaves_no_partial_file() {
         ..Purge::default()
     };
     stream.log.purge(&most, &mut IgnoreRemoved);
-    let segments = |disk: &SimDisk| {
-        let files = disk.files().into_iter();
-        files
-            .filter(|(path, _)| path.extension().is_some_and(|e| e == "dat"))
-            .count()
-    };
-    let before = segments(&stream.disk);
     stream.disk.set_faults(Faults {
         capacity: Some(stream.disk.used() + MIB),
         ..Faults::default()
     });
+    stream
+}
+
+fn segment_files(disk: &SimDisk) -> usize {
+    let files = disk.files().into_iter();
+    files
+        .filter(|(path, _)| path.extension().is_some_and(|e| e == "dat"))
+        .count()
+}
+
+fn failed_rewrites(store: &Store) -> usize {
+    let warnings = store.take_warnings();
+    warnings.iter().filter(|text| text.contains("rewriting")).count()
+}
+
+#[test]
+fn a_failed_rewrite_leaves_no_partial_file() {
+    let mut stream = sparse_stream_without_room();
+    let before = segment_files(&stream.disk);
     stream.upkeep();
-    let warnings = stream.store.take_warnings();
-    assert!(
-        warnings.iter().any(|text| text.contains("rewriting")),
-        "{warnings:?}"
-    );
-    assert_eq!(segments(&stream.disk), before);
+    assert_eq!(failed_rewrites(&stream.store), 1);
+    assert_eq!(segment_files(&stream.disk), before);
+}
+
+#[test]
+fn a_failed_rewrite_is_retried_after_a_delay() {
+    let mut stream = sparse_stream_without_room();
+    let before = segment_files(&stream.disk);
+    for _ in 0..10 {
+        stream.log.upkeep(stream.now_ns);
+    }
+    assert_eq!(failed_rewrites(&stream.store), 1);
+
+    stream.disk.set_faults(Faults::default());
+    let due_ns = stream.log.next_upkeep_ns().unwrap();
+    assert_eq!(due_ns, stream.now_ns + 1_000_000_000);
+    stream.log.upkeep(due_ns);
+    assert_eq!(segment_files(&stream.disk), before + 1);
+    assert!(stream.log.next_upkeep_ns().unwrap() > due_ns);
 }

@@ -2,9 +2,10 @@
 //!
 //! 1. Every server of a cluster receives the request. The API task of the stream's leader accepts it.
 //! 2. That task passes it to the stream's task.
-//! 3. It waits there until no other creation is in flight.
+//! 3. It waits there until no other creation is in flight. A replicated stream's reader also waits for a lease.
 //! 4. It is validated.
-//! 5. The consumer is proposed to the stream's log, unless it is unlogged. The meta group has no part in this.
+//! 5. The consumer is proposed to the stream's log, unless it is unlogged or a reader. The meta group has no part in
+//!    this.
 //! 6. Once the entry is committed, the durable consumer of a mirror or source is reset.
 //! 7. If another server serves the consumer, that server builds the consumer's info.
 //! 8. The stream's leader responds.
@@ -25,7 +26,8 @@ use super::cluster::forwarding::Forward;
 use super::stream_request::{ApiEvent, StreamApiRequest};
 use super::{ApiTask, Request};
 use crate::consumer_settings::{check_loops, check_requested};
-use crate::stream::task::consumer_creation::{Creation, propose_consumer};
+use crate::stream::task::consumer_creation::{Creation, propose_consumer, start_reader};
+use crate::stream::task::reads::{Consistency, Read};
 use crate::stream::task::{ServedBy, StreamContext, StreamTask};
 use crate::time;
 
@@ -110,6 +112,7 @@ impl ApiTask {
         }
         let creation = ConsumerCreation {
             loops,
+            reader_params: None,
             api: StreamApiRequest::new(&self.account, request, call),
             names,
             sourcing: SourcingKind::NotSourcing,
@@ -132,31 +135,45 @@ pub(crate) struct ConsumerCreation {
     names: CreateNames,
     /// The result of the search for a loop of dead letters.
     loops: Result<(), ApiError>,
+    /// The parsed request of a reader, while it waits for a lease and then for its turn.
+    reader_params: Option<CreateRequest>,
     /// Known once the request is validated.
     sourcing: SourcingKind,
 }
 
 impl ConsumerCreation {
     /// Step 3: waits for the earlier creations, so that the validation sees their consumers.
-    pub(super) fn wait_for_turn(self: Box<Self>, task: &mut StreamTask) {
+    pub(crate) fn wait_for_turn(self: Box<Self>, task: &mut StreamTask) {
         Creation::Requested(self).enqueue(task);
     }
 
-    /// Parses the request, and runs steps 4 and 5, in `run_blocking` if they may be slow.
-    pub(crate) fn start(self, task: &mut StreamTask) {
-        let is_large = self.api.request.is_large();
-        let parsed = run_blocking(is_large, || {
+    /// Parses the request, and runs steps 4 and 5. A reader returns here once it has its lease.
+    pub(crate) fn start(mut self: Box<Self>, task: &mut StreamTask) {
+        if let Some(params) = self.reader_params.take() {
+            if !task.cx.is_follower {
+                self.run(task, params, true);
+            }
+            return;
+        }
+        let parsed = run_blocking(self.api.request.is_large(), || {
             let mut params: CreateRequest = self.api.parse("CreateConsumerRequest")?;
             check_form(&task.cx.stream.name, self.names.form(), &mut params)?;
             Ok(params)
         });
         match parsed {
             Err(error) => self.api.finish(&mut task.cx, Err(error)),
-            Ok(params) => {
-                let is_slow = is_large || task.cx.group.is_creation_long(&params.config);
-                run_blocking(is_slow, || self.propose(task, params));
+            Ok(params) if task.cx.group.is_reader(&params.config) => {
+                self.reader_params = Some(params);
+                task.read(Read::Reader(self), Consistency::Leased);
             }
+            Ok(params) => self.run(task, params, false),
         }
+    }
+
+    /// Runs steps 4 and 5, in `run_blocking` if they may be slow.
+    fn run(self, task: &mut StreamTask, params: CreateRequest, has_lease: bool) {
+        let is_slow = self.api.request.is_large() || task.cx.group.is_creation_long(&params.config);
+        run_blocking(is_slow, || self.propose(task, params, has_lease));
     }
 
     /// Step 4: checks the request against the stream, its consumers and the limits.
@@ -242,7 +259,7 @@ impl ConsumerCreation {
     }
 
     /// Step 5: proposes the validated consumer, unless an identical one exists.
-    fn propose(mut self, task: &mut StreamTask, params: CreateRequest) {
+    fn propose(mut self, task: &mut StreamTask, params: CreateRequest, has_lease: bool) {
         let admitted = self.validate(task, params);
         let cx = &mut task.cx;
         match admitted {
@@ -255,11 +272,18 @@ impl ConsumerCreation {
                 self.reset_for_source(task, id);
             }
             Ok(Admitted::Proposed(command)) => {
-                propose_consumer(task, command, move |task, outcome| match outcome {
-                    Outcome::Consumer(id) => self.reset_for_source(task, id),
-                    Outcome::Failed(why) => self.api.finish(&mut task.cx, Err(errors::consumer_create(why))),
-                    _ => self.api.finish(&mut task.cx, Err(errors::CONSUMER_NOT_FOUND)),
-                })
+                let create = if has_lease { start_reader } else { propose_consumer };
+                create(
+                    task,
+                    command,
+                    move |task: &mut StreamTask, outcome| match outcome {
+                        Outcome::Consumer(id) => self.reset_for_source(task, id),
+                        Outcome::Failed(why) => {
+                            self.api.finish(&mut task.cx, Err(errors::consumer_create(why)))
+                        }
+                        _ => self.api.finish(&mut task.cx, Err(errors::CONSUMER_NOT_FOUND)),
+                    },
+                )
             }
         }
     }

@@ -55,6 +55,9 @@ pub(crate) use start::{starting_point, starts_without_scan};
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{FOUNDED, How, Pair, Surroundings};
 
+/// Status for the pull requests of a deleted consumer.
+pub(crate) const CONSUMER_DELETED: &str = "409 Consumer Deleted";
+
 /// All consumers of one stream.
 #[derive(Debug, Default)]
 pub struct Consumers {
@@ -372,7 +375,10 @@ impl Consumers {
         self.stale_pending.remove(&id);
         let mut consumer = self.slots.remove(&id)?;
         consumer.end_all(line, false, fx);
-        self.by_name.remove(&consumer.name);
+        // A reader whose deletion was lost with its leader may share its name with a newer consumer.
+        if self.lookup(&consumer.name) == Some(id) {
+            self.by_name.remove(&consumer.name);
+        }
         self.hidden -= usize::from(consumer.config.direct);
         if let Some(deadline) = consumer.registered_deadline {
             self.deadlines.remove(&(deadline, id));

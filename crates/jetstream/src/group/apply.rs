@@ -10,7 +10,7 @@ use natterjack_subject::Filter;
 use super::{Outcome, StreamGroup};
 use crate::clock::Now;
 use crate::command::{Command, push_range};
-use crate::consumer::{Consumers, Created};
+use crate::consumer::{CONSUMER_DELETED, Consumers, Created};
 use crate::effect::Effects;
 
 /// Collects the messages that the store removes while an entry is applied.
@@ -270,7 +270,7 @@ impl StreamGroup {
                 // Unacknowledged messages of a memory consumer stay for the consumer that its client creates after a
                 // restart.
                 let is_in_memory = self.consumers.config(id).is_some_and(|c| c.mem_storage);
-                let name = self.consumers.apply_delete(id, "409 Consumer Deleted", fx);
+                let name = self.consumers.apply_delete(id, CONSUMER_DELETED, fx);
                 if name.is_some() && !(self.restoring && is_in_memory) {
                     self.release_after_change();
                 }
@@ -298,10 +298,17 @@ impl StreamGroup {
         }
     }
 
-    fn apply_consumer_create(&mut self, created: &Created, now: Now, fx: &mut dyn Effects) -> Outcome {
+    pub(super) fn apply_consumer_create(
+        &mut self,
+        created: &Created,
+        now: Now,
+        fx: &mut dyn Effects,
+    ) -> Outcome {
         // The entry may only record a consumer that was unlogged so far.
-        let is_known =
-            created.config.mem_storage && self.replica.is_none() && self.consumers.get(created.id).is_some();
+        let is_known = match self.replica {
+            Some(_) => self.readers.finish_creation(created.id),
+            None => created.config.mem_storage && self.consumers.get(created.id).is_some(),
+        };
         if !is_known {
             self.consumers
                 .apply_create(created, self.stream.store.as_mut(), now);

@@ -190,6 +190,7 @@ impl StreamGroup {
                 self.commands.push_back((command, None));
             }
         }
+        self.log_due_readers(now);
         self.stream.dedup.expire(now.wall_ns);
         self.expire_batches(now, fx);
         self.fire_schedules(now);
@@ -272,6 +273,7 @@ impl StreamGroup {
             .next_deadline_ns(&self.stream.batch_limits);
         [
             self.consumers.next_deadline_ns(),
+            self.readers.deadline_ns(),
             changes,
             removal_retry,
             expiry,
@@ -285,6 +287,8 @@ impl StreamGroup {
 
     /// Queues a command. Its outcome is reported with `ticket`.
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
+        // The command may refer to a reader, or reuse its name.
+        self.log_readers();
         if matches!(&command, Command::Config(config) if config.retention == Retention::Interest) {
             self.log_all_consumers();
         }
@@ -385,7 +389,7 @@ impl StreamGroup {
             changes: vec![(id, change)],
             remove: Vec::new(),
         };
-        self.commands.push_back((command, ticket));
+        self.propose(command, ticket);
     }
 
     pub(super) fn apply_reset(&mut self, id: u32, next: u64, now: Now) {

@@ -172,9 +172,11 @@ impl StreamGroup {
     }
 
     /// Hands a consumer over to `server`, which must have a replica; 0 stands for the stream's leader. Does nothing on
-    /// a follower.
+    /// a follower, or before the consumer's creation is committed.
     pub fn hand_over(&mut self, id: u32, server: u64, now: Now, fx: &mut dyn Effects) {
-        if let Some(replica) = self.replica.as_ref().filter(|r| r.leads) {
+        if let Some(replica) = self.replica.as_ref().filter(|r| r.leads)
+            && !self.is_uncommitted_reader(id)
+        {
             let server = if server == replica.served.me { 0 } else { server };
             self.consumers.hand_over(id, server, now, fx);
         }
@@ -193,7 +195,9 @@ impl StreamGroup {
     pub fn is_drained(&self) -> bool {
         let is_reported = |served: &FollowerConsumers| served.sent.is_none() && !served.is_urgent();
         self.is_settled()
+            && !self.readers.has_batch()
             && !self.consumers.has_changes()
+            && self.retry_changes.is_empty()
             && self.ack_replies.is_empty()
             && self.remove.is_empty()
             && self.replica.as_ref().is_none_or(|r| is_reported(&r.served))

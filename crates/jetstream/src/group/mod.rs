@@ -28,6 +28,7 @@ mod follower;
 mod groups;
 mod log;
 mod publish;
+mod readers;
 mod replica;
 mod rollback;
 mod settings;
@@ -184,6 +185,7 @@ pub struct StreamGroup {
     restoring: bool,
     /// Whether a change to interest retention was proposed, after which no consumer may be unlogged.
     logs_all_consumers: bool,
+    readers: readers::PendingReaders,
     /// Replication state, if the stream has other replicas.
     replica: Option<Box<replica::ReplicationState>>,
 }
@@ -239,6 +241,7 @@ impl StreamGroup {
             json: Vec::new(),
             restoring: false,
             logs_all_consumers: false,
+            readers: readers::PendingReaders::default(),
             replica: None,
         }
     }

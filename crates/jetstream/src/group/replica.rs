@@ -23,7 +23,7 @@ use super::groups::Groups;
 use super::{Outcome, StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{AppliedConsumers, Consumers, LEADERSHIP_CHANGE, own_group_size};
+use crate::consumer::{AppliedConsumers, CONSUMER_DELETED, Consumers, LEADERSHIP_CHANGE, own_group_size};
 use crate::effect::Effects;
 
 /// State that only a replicated stream has.
@@ -132,6 +132,7 @@ impl StreamGroup {
     /// get no reply: entries in flight may still be committed, and then arrive through [`Self::replay`].
     pub fn step_down(&mut self, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
         self.pause_groups(fx);
+        self.abandon_readers(fx);
         let Some(replica) = &mut self.replica else {
             return Vec::new();
         };
@@ -221,7 +222,7 @@ impl StreamGroup {
         }
         match command {
             Command::Consumers { .. } => self.reconcile_served(LEADERSHIP_CHANGE, now, fx),
-            Command::ConsumerDelete { .. } => self.reconcile_served("409 Consumer Deleted", now, fx),
+            Command::ConsumerDelete { .. } => self.reconcile_served(CONSUMER_DELETED, now, fx),
             _ => self.apply_to_served(command, now),
         }
         !is_consumer_command

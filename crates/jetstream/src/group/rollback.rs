@@ -9,6 +9,7 @@ use natterjack_store::{EntryBody, LogIndex};
 
 use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
 use crate::command::Command;
+use crate::consumer::CONSUMER_DELETED;
 use crate::effect::Effects;
 use crate::stream::header;
 
@@ -84,6 +85,16 @@ impl StreamGroup {
                     if waiters.reset.is_none() {
                         self.keep_for_retry(changes);
                     }
+                }
+                // The client recreates a lost reader.
+                Some(Command::ConsumerCreate(created)) if self.readers.finish_creation(created.id) => {
+                    self.consumers.apply_delete(created.id, CONSUMER_DELETED, fx);
+                }
+                // A reader's deletion is already confirmed, so retry it.
+                Some(Command::ConsumerDelete { id })
+                    if self.replica.is_some() && self.consumers.get(id).is_none() =>
+                {
+                    self.readers.add_deletion(id);
                 }
                 _ => {}
             },

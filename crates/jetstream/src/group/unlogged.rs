@@ -9,7 +9,8 @@
 //! - A publish without a reply subject, or a removal, is not applied yet. The client expects the new consumer to see
 //!   its result, so the creation is ordered after it through the log.
 //!
-//! Replicas log all consumers, since the next leader continues them.
+//! Replicas log all consumers, since the next leader continues them. They only [defer](super::readers) that for
+//! readers.
 
 use natterjack_jsapi::stream::Retention;
 
@@ -20,7 +21,7 @@ use crate::command::Command;
 use crate::effect::Effects;
 
 impl StreamGroup {
-    /// Applies `command` at once, if it creates or changes an unlogged consumer.
+    /// Applies `command` at once, if it creates or changes an unlogged consumer, or deletes a replica's reader.
     ///
     /// # Errors
     /// Returns any other command, which the caller must [propose](Self::propose).
@@ -31,6 +32,9 @@ impl StreamGroup {
         now: Now,
         fx: &mut dyn Effects,
     ) -> Result<Outcome, Command> {
+        if self.replica.is_some() {
+            return self.delete_reader(&command, fx).ok_or(command);
+        }
         let id = match &command {
             Command::ConsumerCreate(created) if created.config.mem_storage && self.may_add_unlogged() => {
                 created.id
@@ -52,8 +56,7 @@ impl StreamGroup {
     }
 
     fn may_add_unlogged(&self) -> bool {
-        self.replica.is_none()
-            && self.stream.config.retention != Retention::Interest
+        self.stream.config.retention != Retention::Interest
             && !self.logs_all_consumers
             && self.awaited_message().is_none()
             && self.awaited_removal().is_none()
@@ -62,7 +65,14 @@ impl StreamGroup {
     /// Proposes the unlogged consumers, and logs all consumers from now on.
     pub(super) fn log_all_consumers(&mut self) {
         self.logs_all_consumers = true;
-        for created in self.consumers.start_logging_all() {
+        for id in self.consumers.memory_consumers() {
+            self.log_consumer(id);
+        }
+    }
+
+    /// Proposes consumer `id`, if it is unlogged.
+    pub(super) fn log_consumer(&mut self, id: u32) {
+        if let Some(created) = self.consumers.start_logging(id) {
             self.commands
                 .push_back((Command::ConsumerCreate(Box::new(created)), None));
         }

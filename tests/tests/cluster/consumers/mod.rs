@@ -4,4 +4,5 @@ mod groups;
 mod leaders;
 mod offline;
 mod ordering;
+mod readers;
 mod replicas;

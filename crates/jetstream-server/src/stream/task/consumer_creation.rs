@@ -2,6 +2,7 @@
 //! checks of names, limits and filters hold for concurrent requests.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::consumer::ConsumerConfig;
@@ -79,6 +80,21 @@ pub(crate) fn propose_consumer(
                 next.start(task);
             }
         });
+}
+
+/// Like [`propose_consumer`], but creates a reader at once, unless the stream is being handed over. Needs a lease.
+pub(crate) fn start_reader(
+    task: &mut StreamTask,
+    command: Command,
+    continuation: impl FnOnce(&mut StreamTask, Outcome) + Send + 'static,
+) {
+    let cx = &mut task.cx;
+    if !cx.stream.is_draining.load(Ordering::Acquire)
+        && let Some(id) = cx.group.start_reader(&command, time::now(), &mut cx.outbox)
+    {
+        return respond(task, Outcome::Consumer(id), continuation);
+    }
+    propose_consumer(task, command, continuation);
 }
 
 fn respond(task: &mut StreamTask, outcome: Outcome, continuation: impl FnOnce(&mut StreamTask, Outcome)) {

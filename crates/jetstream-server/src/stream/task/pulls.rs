@@ -140,10 +140,11 @@ impl Pulls {
 
     /// Sends copies of new and due pulls to the peers, unless an earlier update is still in flight.
     pub(super) fn share(&mut self, cx: &mut StreamContext) {
-        if self.is_sharing || (self.unshared.is_empty() && self.due.is_empty()) {
+        let is_known_to_peers = |id: &u32| !cx.group.is_uncommitted_reader(*id);
+        if self.is_sharing || (!self.unshared.iter().any(is_known_to_peers) && self.due.is_empty()) {
             return;
         }
-        let new = std::mem::take(&mut self.unshared);
+        let new: BTreeSet<u32> = self.unshared.extract_if(.., is_known_to_peers).collect();
         let ids = &new | &std::mem::take(&mut self.due);
         let Some((node, group)) = cx.cluster_node() else {
             return;

@@ -17,7 +17,7 @@ use super::context::StreamContext;
 use super::direct_get::DirectGet;
 use crate::account::JsAccount;
 use crate::api::cluster::forwarding;
-use crate::api::{StreamApiRequest, StreamCall};
+use crate::api::{ConsumerCreation, StreamApiRequest, StreamCall};
 use crate::stream::requests::{Reply, TaskRequest};
 use crate::time;
 
@@ -27,6 +27,8 @@ pub(crate) enum Read {
     /// The stream's info with its config as it is stored, for STREAM.LIST.
     ListEntry(Reply<StreamInfo>),
     DirectGet(DirectGet),
+    /// The creation of a consumer that starts before it is logged.
+    Reader(Box<ConsumerCreation>),
     /// A pull request that does not wait for messages.
     Pull {
         consumer: u32,
@@ -65,6 +67,7 @@ impl Read {
                 reply.send(info);
             }
             Self::DirectGet(get) => get.answer(cx),
+            Self::Reader(creation) => creation.wait_for_turn(task),
             Self::Pull {
                 consumer,
                 reply,

@@ -85,20 +85,17 @@ pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
 }
 
 impl Consumers {
-    /// Makes all unlogged consumers logged ones, and returns them in their present state, for the log.
-    pub(crate) fn start_logging_all(&mut self) -> Vec<Created> {
-        let unlogged = self.slots.values_mut().filter(|c| c.is_unlogged);
-        let created = unlogged.map(|consumer| {
-            consumer.is_unlogged = false;
-            Created {
-                id: consumer.id,
-                name: consumer.name.clone(),
-                config: consumer.config.clone(),
-                created: consumer.created,
-                state: encode_state(&consumer.state, &consumer.last_list, consumer.replay_end),
-            }
-        });
-        created.collect()
+    /// Makes an unlogged consumer a logged one, and returns it in its present state, for the log.
+    pub(crate) fn start_logging(&mut self, id: u32) -> Option<Created> {
+        let consumer = self.get_mut(id).filter(|c| c.is_unlogged)?;
+        consumer.is_unlogged = false;
+        Some(Created {
+            id,
+            name: consumer.name.clone(),
+            config: consumer.config.clone(),
+            created: consumer.created,
+            state: encode_state(&consumer.state, &consumer.last_list, consumer.replay_end),
+        })
     }
 
     /// Appends all logged consumers for a checkpoint.

@@ -1,6 +1,6 @@
-//! Leader leases, which keep a deposed leader from answering STREAM.MSG.GET with stale data. A paused or partitioned
-//! leader learns of its successor late, so it answers a read only if it held a lease at some time since the read
-//! arrived.
+//! Leader leases, which keep a deposed leader from serving stale data to STREAM.MSG.GET or to a new ordered consumer. A
+//! paused or partitioned leader learns of its successor late, so it answers a read only if it held a lease at some time
+//! since the read arrived.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -176,6 +176,15 @@ impl ReplicaPair {
         true
     }
 
+    /// Rejects the oldest proposal, if there is one.
+    pub(crate) fn reject_one(&mut self) {
+        if let Some((proposal_id, _)) = self.in_flight.pop_front() {
+            let leader = &mut self.replicas[self.leader];
+            self.outcomes
+                .extend(leader.group.failed(proposal_id, "no quorum", &mut leader.fx));
+        }
+    }
+
     /// Collects pub acks, whose reply subject ends in the payload.
     fn collect_pub_acks(&mut self) {
         // Leave ack confirmations for the test that waits for them.

@@ -1,0 +1,221 @@
+//! Readers, which the leader creates and deletes before it logs them.
+
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::stream::Retention;
+
+use super::replicas::{ReplicaPair, SeededRng};
+use crate::group::tests::SECOND;
+use crate::{Command, Outcome};
+
+fn config(name: &str) -> ConsumerConfig {
+    ConsumerConfig {
+        name: name.into(),
+        ack_policy: AckPolicy::None,
+        max_deliver: 1,
+        max_waiting: 512,
+        num_replicas: 1,
+        mem_storage: true,
+        ..ConsumerConfig::default()
+    }
+}
+
+fn with_messages(count: usize) -> ReplicaPair {
+    let mut pair = ReplicaPair::new(|_| {});
+    (0..count).for_each(|_| pair.publish("s.a", None));
+    pair.settle();
+    pair
+}
+
+fn start(pair: &mut ReplicaPair, name: &str) -> u32 {
+    let (now, leader) = (pair.now, pair.leader());
+    let command = leader.group.prepare_consumer(name.into(), config(name), now);
+    leader.group.start_reader(&command, now, &mut leader.fx).unwrap()
+}
+
+fn delete(pair: &mut ReplicaPair, id: u32) {
+    let (now, leader) = (pair.now, pair.leader());
+    let outcome = leader
+        .group
+        .apply_unlogged(Command::ConsumerDelete { id }, now, &mut leader.fx);
+    assert!(matches!(outcome, Ok(Outcome::ConsumerGone(_))), "{outcome:?}");
+}
+
+/// Pulls one message, and returns its payload.
+fn next(pair: &mut ReplicaPair, id: u32) -> Option<String> {
+    let (now, leader) = (pair.now, pair.leader());
+    leader.group.on_pull(id, now, b"told.in", b"1", &mut leader.fx);
+    leader.group.run(now, &mut leader.fx, 10);
+    leader.fx.deliveries.pop().map(|delivery| delivery.3)
+}
+
+/// Lets all delays pass, and puts the resulting entries in flight.
+fn tick(pair: &mut ReplicaPair) {
+    pair.now = pair.now.plus(SECOND / 10);
+    let (now, leader) = (pair.now, pair.leader());
+    if leader
+        .group
+        .next_deadline_ns(now)
+        .is_some_and(|at| at <= now.mono_ns)
+    {
+        leader.group.on_tick(now, &mut leader.fx);
+    }
+    pair.pump();
+}
+
+fn drain(pair: &mut ReplicaPair) {
+    for _ in 0..5 {
+        if pair.leader().group.is_drained() {
+            return;
+        }
+        tick(pair);
+        pair.settle();
+    }
+    panic!("the leader does not drain");
+}
+
+/// The name and the last delivered sequence of each of the leader's consumers.
+fn progress(pair: &mut ReplicaPair) -> Vec<(String, u64)> {
+    let now = pair.now;
+    let views = pair.leader().group.consumer_views(now).into_iter();
+    views
+        .map(|view| (view.info.name, view.info.delivered.stream_seq))
+        .collect()
+}
+
+#[test]
+fn a_short_lived_reader_never_reaches_the_log() {
+    let mut pair = with_messages(1);
+    let id = start(&mut pair, "r");
+    assert_eq!(next(&mut pair, id).unwrap(), "1");
+    delete(&mut pair, id);
+    tick(&mut pair);
+    assert!(!pair.commit_one());
+    pair.end();
+}
+
+#[test]
+fn the_next_leader_continues_a_reader() {
+    let mut pair = with_messages(4);
+    let id = start(&mut pair, "r");
+    assert_eq!(next(&mut pair, id).unwrap(), "1");
+    tick(&mut pair);
+    assert_eq!(next(&mut pair, id).unwrap(), "2");
+    assert!(pair.commit_one());
+    assert_eq!(next(&mut pair, id).unwrap(), "3");
+    drain(&mut pair);
+    pair.swap_leader(0);
+    assert_eq!(next(&mut pair, id).unwrap(), "4");
+    pair.end();
+}
+
+#[test]
+fn readers_on_a_stalled_disk_queue_no_entries() {
+    let mut pair = with_messages(1);
+    for _ in 0..100 {
+        let id = start(&mut pair, "r");
+        tick(&mut pair);
+        delete(&mut pair, id);
+    }
+    drain(&mut pair);
+    assert_eq!(
+        pair.leader().group.applied().0,
+        3,
+        "the message, and the first reader's two entries"
+    );
+    assert_eq!(progress(&mut pair), []);
+    pair.end();
+}
+
+#[test]
+fn the_pulls_of_a_lost_reader_end() {
+    let losses: [fn(&mut ReplicaPair); 2] = [|pair| pair.swap_leader(0), ReplicaPair::reject_one];
+    for lose in losses {
+        let mut pair = with_messages(0);
+        let id = start(&mut pair, "r");
+        assert_eq!(next(&mut pair, id), None);
+        tick(&mut pair);
+        lose(&mut pair);
+        let (_, status) = pair.replicas[0].fx.sent.pop().unwrap();
+        assert!(status.contains("409 Consumer Deleted"), "{status}");
+        assert_eq!(progress(&mut pair), []);
+        pair.end();
+    }
+}
+
+#[test]
+fn a_reader_that_returns_does_not_take_the_name_of_its_successor() {
+    let mut pair = with_messages(0);
+    let old = start(&mut pair, "r");
+    drain(&mut pair);
+    delete(&mut pair, old);
+    let new = start(&mut pair, "r");
+    tick(&mut pair);
+    pair.reject_one();
+    pair.swap_leader(1);
+    delete(&mut pair, old);
+    assert_eq!(pair.leader().group.consumers().lookup("r"), Some(new));
+    pair.end();
+}
+
+#[test]
+fn other_consumers_wait_for_the_log() {
+    let mut pair = with_messages(0);
+    let changes: [fn(&mut ConsumerConfig); 4] = [
+        |c| c.mem_storage = false,
+        |c| c.durable_name = "r".into(),
+        |c| c.num_replicas = 3,
+        |c| c.ack_policy = AckPolicy::Explicit,
+    ];
+    for change in changes {
+        let mut config = config("r");
+        change(&mut config);
+        assert!(!pair.leader().group.is_reader(&config), "{config:?}");
+    }
+    pair.end();
+}
+
+#[test]
+fn a_change_to_interest_retention_keeps_the_messages_of_a_new_reader() {
+    let mut pair = with_messages(1);
+    let id = start(&mut pair, "r");
+    let group = &mut pair.leader().group;
+    let mut stream = group.stream().config().clone();
+    stream.retention = Retention::Interest;
+    group.propose(Command::Config(Box::new(stream)), None);
+    assert!(!group.is_reader(&config("later")));
+    pair.settle();
+    pair.swap_leader(0);
+    pair.settle();
+    assert_eq!(next(&mut pair, id).unwrap(), "1");
+    pair.end();
+}
+
+#[test]
+fn a_drained_leader_passes_on_exactly_its_readers() {
+    for seed in 0..20 {
+        let (mut pair, mut rng) = (with_messages(50), SeededRng(seed));
+        for step in 0..400 {
+            let name = format!("r{}", rng.below(4));
+            match (rng.below(12), pair.leader().group.consumers().lookup(&name)) {
+                (0..3, None) => _ = start(&mut pair, &name),
+                (0, Some(id)) => delete(&mut pair, id),
+                (1, Some(id)) => pair
+                    .leader()
+                    .group
+                    .propose(Command::ConsumerPause { id, until: None }, None),
+                (2..5, Some(id)) => drop(next(&mut pair, id)),
+                (5..8, _) => tick(&mut pair),
+                (8, _) => pair.reject_one(),
+                _ => _ = pair.commit_one(),
+            }
+            if step % 40 == 39 {
+                drain(&mut pair);
+                let before = progress(&mut pair);
+                pair.swap_leader(0);
+                assert_eq!(progress(&mut pair), before, "seed {seed}, step {step}");
+                pair.assert_agree(&format!("seed {seed}, step {step}"));
+            }
+        }
+        pair.end();
+    }
+}

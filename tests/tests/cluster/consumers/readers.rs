@@ -1,0 +1,75 @@
+//! The ordered consumers of clients need a quorum, but no disk.
+
+use std::time::Duration;
+
+use async_nats::Client;
+use async_nats::jetstream::consumer::pull::OrderedConfig;
+use futures_util::TryStreamExt as _;
+use natterjack_tests::patient::{self, fill};
+use natterjack_tests::{Options, Outcome, Server, StallingDisk, api, cluster_of, run_within};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+const LIMIT: Duration = Duration::from_secs(120);
+/// Longer than a leader's read lease.
+const LEASE: Duration = Duration::from_millis(600);
+
+/// Creates a stream with one message, and returns the index of its leader.
+async fn create_stream(servers: &[Server], name: &str, replicas: usize) -> Outcome<usize> {
+    let (client, config) = (
+        servers[0].client().await?,
+        json!({"name": name, "num_replicas": replicas}),
+    );
+    patient::api(&client, &format!("STREAM.CREATE.{name}"), &config.to_string()).await?;
+    fill(&servers[0].jetstream().await?, name, 1..=1).await?;
+    let info = patient::api(&client, &format!("STREAM.INFO.{name}"), "").await?;
+    let leader = (0..servers.len()).find(|n| info["cluster"]["leader"] == format!("n{}", n + 1));
+    Ok(leader.ok_or("no leader")?)
+}
+
+async fn create_reader(client: &Client) -> Outcome<Value> {
+    let request = json!({"stream_name": "S", "config": {"ack_policy": "none", "mem_storage": true}});
+    api(client, "CONSUMER.CREATE.S", &request.to_string()).await
+}
+
+#[test]
+fn readers_start_and_end_while_all_syncs_hang() -> Outcome {
+    run_within(LIMIT, async {
+        let disks = [StallingDisk::new()?, StallingDisk::new()?, StallingDisk::new()?];
+        let servers = cluster_of(disks.iter().map(StallingDisk::options).collect(), "", "").await?;
+        create_stream(&servers, "R1", 1).await?;
+        create_stream(&servers, "R3", 3).await?;
+        disks.iter().try_for_each(StallingDisk::stall)?;
+        for server in &servers {
+            // The leader must renew its lease, also behind the entries of the earlier readers.
+            sleep(LEASE).await;
+            for name in ["R1", "R3"] {
+                let stream = server.jetstream().await?.get_stream(name).await?;
+                let consumer = stream.create_consumer(OrderedConfig::default()).await?;
+                let mut messages = consumer.messages().await?;
+                let message = messages.try_next().await?.ok_or("no message")?;
+                assert_eq!(message.payload, "1");
+                assert!(stream.delete_consumer(message.info()?.consumer).await?.success);
+            }
+        }
+        disks.iter().try_for_each(StallingDisk::resume)
+    })
+}
+
+#[test]
+fn a_leader_without_a_lease_starts_no_reader() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster_of((0..3).map(|_| Options::default()).collect(), "", "").await?;
+        let leader = create_stream(&servers, "S", 3).await?;
+        let client = servers[leader].client().await?;
+        assert_eq!(create_reader(&client).await?["num_pending"], 1);
+        let signal_followers = |signal| (1..3).try_for_each(|n| servers[(leader + n) % 3].signal(signal));
+        signal_followers(Signal::STOP)?;
+        sleep(LEASE).await;
+        let answer = timeout(LEASE, create_reader(&client)).await;
+        let is_created = matches!(&answer, Ok(Ok(info)) if info.get("error").is_none());
+        assert!(!is_created, "{answer:?}");
+        signal_followers(Signal::CONT)
+    })
+}

@@ -138,6 +138,75 @@ fn concurrent_creations_and_deletions_share_syncs() -> Outcome {
     })
 }
 
+/// Sends `configs` as consumers of a new `stream` while syncs hang. Returns the sorted error codes, and the syncs.
+async fn create_consumers_at_once(stream: Value, configs: &[Value]) -> Outcome<(Vec<u64>, u64)> {
+    let disk = StallingDisk::new()?;
+    let server = Server::launch(disk.options()).await?;
+    let client = server.client().await?;
+    ask(&client, "STREAM.CREATE.S", &stream).await?;
+    let mut responses = client.subscribe("responses").await?;
+    let before = disk.syncs();
+    disk.stall()?;
+    for config in configs {
+        let call = format!("CONSUMER.CREATE.S.{}", config["name"].as_str().ok_or("no name")?);
+        send(
+            &client,
+            &call,
+            &json!({"stream_name": "S", "config": config, "action": "create"}),
+        )
+        .await?;
+    }
+    // The stream's task has proposed what it can before it takes the second of these requests.
+    for _ in 0..2 {
+        ask(&client, "STREAM.INFO.S", &json!({})).await?;
+    }
+    disk.resume()?;
+    let mut codes = Vec::new();
+    for _ in configs {
+        let response: Value = serde_json::from_slice(&responses.next().await.ok_or("no response")?.payload)?;
+        codes.push(response["error"]["err_code"].as_u64().unwrap_or(0));
+    }
+    codes.sort_unstable();
+    Ok((codes, disk.syncs() - before))
+}
+
+fn workers(count: usize) -> Vec<Value> {
+    (0..count).map(|n| json!({"name": format!("c{n}"), "ack_policy": "explicit", "inactive_threshold": LIMIT.as_nanos()})).collect()
+}
+
+#[test]
+fn independent_consumer_creations_share_syncs() -> Outcome {
+    run_within(LIMIT, async {
+        let (codes, syncs) = create_consumers_at_once(json!({"name": "S"}), &workers(20)).await?;
+        assert_eq!(codes, [0; 20]);
+        assert!(syncs <= 2, "{syncs}");
+        Ok(())
+    })
+}
+
+#[test]
+fn concurrent_consumer_creations_respect_names_limits_and_filters() -> Outcome {
+    run_within(LIMIT, async {
+        let twins = [workers(2), workers(2)].concat();
+        for (stream, configs, expected) in [
+            (json!({"name": "S"}), twins, [0, 0, 10148, 10148]),
+            (
+                json!({"name": "S", "max_consumers": 3}),
+                workers(4),
+                [0, 0, 0, 10026],
+            ),
+            (
+                json!({"name": "S", "retention": "workqueue"}),
+                workers(4),
+                [0, 10099, 10099, 10099],
+            ),
+        ] {
+            assert_eq!(create_consumers_at_once(stream, &configs).await?.0, expected);
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn pipelined_requests_see_the_result_of_earlier_ones() -> Outcome {
     run_within(LIMIT, async {

@@ -2,7 +2,7 @@
 //!
 //! 1. Every server of a cluster receives the request. The API task of the stream's leader accepts it.
 //! 2. That task passes it to the stream's task.
-//! 3. It waits there until no other creation is in flight. A replicated stream's reader also waits for a lease.
+//! 3. It is parsed, and waits for the creations that could affect it. A reader first waits for a lease.
 //! 4. It is validated.
 //! 5. The consumer is proposed to the stream's log, unless it is unlogged or a reader. The meta group has no part in
 //!    this.
@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::{Admitted, Command, Form, Outcome, check_form};
+use natterjack_jetstream::{Admitted, Command, Form, Outcome, StreamGroup, check_form};
 use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest};
 use natterjack_jsapi::extensions::publish_limits::with_dead_letter;
 use natterjack_jsapi::extensions::{DEAD_LETTER, POLICY_PREFIX};
@@ -112,7 +112,6 @@ impl ApiTask {
         }
         let creation = ConsumerCreation {
             loops,
-            reader_params: None,
             api: StreamApiRequest::new(&self.account, request, call),
             names,
             sourcing: SourcingKind::NotSourcing,
@@ -135,45 +134,58 @@ pub(crate) struct ConsumerCreation {
     names: CreateNames,
     /// The result of the search for a loop of dead letters.
     loops: Result<(), ApiError>,
-    /// The parsed request of a reader, while it waits for a lease and then for its turn.
-    reader_params: Option<CreateRequest>,
     /// Known once the request is validated.
     sourcing: SourcingKind,
 }
 
-impl ConsumerCreation {
-    /// Step 3: waits for the earlier creations, so that the validation sees their consumers.
-    pub(crate) fn wait_for_turn(self: Box<Self>, task: &mut StreamTask) {
-        Creation::Requested(self).enqueue(task);
+/// A create request that waits for its lease or its turn.
+pub(crate) struct ParsedCreation {
+    creation: ConsumerCreation,
+    params: CreateRequest,
+    is_reader: bool,
+}
+
+impl ParsedCreation {
+    /// Whether the request need not wait for the consumers that `in_flight` names.
+    pub(crate) fn is_independent(&self, group: &mut StreamGroup, in_flight: &[String]) -> bool {
+        let config = &self.params.config;
+        let limits = self.creation.api.account.consumer_limits(group, config);
+        limits.is_ok_and(|limits| group.is_independent(config, &limits, in_flight))
     }
 
-    /// Parses the request, and runs steps 4 and 5. A reader returns here once it has its lease.
-    pub(crate) fn start(mut self: Box<Self>, task: &mut StreamTask) {
-        if let Some(params) = self.reader_params.take() {
-            if !task.cx.is_follower {
-                self.run(task, params, true);
-            }
-            return;
-        }
+    /// Runs steps 4 and 5, in `run_blocking` if they may be slow.
+    pub(crate) fn start(self, task: &mut StreamTask) {
+        let is_slow =
+            self.creation.api.request.is_large() || task.cx.group.is_creation_long(&self.params.config);
+        run_blocking(is_slow, || {
+            self.creation.propose(task, self.params, self.is_reader)
+        });
+    }
+}
+
+impl ConsumerCreation {
+    /// Step 3: parses the request, and queues it.
+    pub(super) fn wait_for_turn(self, task: &mut StreamTask) {
         let parsed = run_blocking(self.api.request.is_large(), || {
             let mut params: CreateRequest = self.api.parse("CreateConsumerRequest")?;
             check_form(&task.cx.stream.name, self.names.form(), &mut params)?;
             Ok(params)
         });
-        match parsed {
-            Err(error) => self.api.finish(&mut task.cx, Err(error)),
-            Ok(params) if task.cx.group.is_reader(&params.config) => {
-                self.reader_params = Some(params);
-                task.read(Read::Reader(self), Consistency::Leased);
-            }
-            Ok(params) => self.run(task, params, false),
+        let params = match parsed {
+            Ok(params) => params,
+            Err(error) => return self.api.finish(&mut task.cx, Err(error)),
+        };
+        let is_reader = task.cx.group.is_reader(&params.config);
+        let creation = Creation::Requested(Box::new(ParsedCreation {
+            creation: self,
+            params,
+            is_reader,
+        }));
+        if is_reader {
+            task.read(Read::Reader(creation), Consistency::Leased);
+        } else {
+            creation.enqueue(task);
         }
-    }
-
-    /// Runs steps 4 and 5, in `run_blocking` if they may be slow.
-    fn run(self, task: &mut StreamTask, params: CreateRequest, has_lease: bool) {
-        let is_slow = self.api.request.is_large() || task.cx.group.is_creation_long(&params.config);
-        run_blocking(is_slow, || self.propose(task, params, has_lease));
     }
 
     /// Step 4: checks the request against the stream, its consumers and the limits.
@@ -259,7 +271,7 @@ impl ConsumerCreation {
     }
 
     /// Step 5: proposes the validated consumer, unless an identical one exists.
-    fn propose(mut self, task: &mut StreamTask, params: CreateRequest, has_lease: bool) {
+    fn propose(mut self, task: &mut StreamTask, params: CreateRequest, is_reader: bool) {
         let admitted = self.validate(task, params);
         let cx = &mut task.cx;
         match admitted {
@@ -272,7 +284,7 @@ impl ConsumerCreation {
                 self.reset_for_source(task, id);
             }
             Ok(Admitted::Proposed(command)) => {
-                let create = if has_lease { start_reader } else { propose_consumer };
+                let create = if is_reader { start_reader } else { propose_consumer };
                 create(
                     task,
                     command,

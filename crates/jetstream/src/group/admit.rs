@@ -175,6 +175,22 @@ impl StreamGroup {
         Ok(Admitted::Proposed(self.prepare_consumer(named, config, now)))
     }
 
+    /// Whether [`Self::admit_consumer`] decides the same about `config`, whatever becomes of the creations or updates of
+    /// the consumers that `in_flight` names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_independent(&self, config: &ConsumerConfig, limits: &Limits, in_flight: &[String]) -> bool {
+        let (stream, count) = (self.stream.config(), self.consumers.len() + in_flight.len());
+        let may_reach = |max| usize::try_from(max).is_ok_and(|max| (1..=count).contains(&max));
+        // The final name of a mirror's or source's consumer is not known yet.
+        let may_share_name = config.direct
+            || config.sourcing
+            || in_flight.contains(&config.name)
+            || in_flight.contains(&config.durable_name);
+        let may_overlap = stream.retention == Retention::WorkQueue;
+        !(may_share_name || may_overlap || may_reach(stream.max_consumers) || may_reach(limits.max_consumers))
+    }
+
     /// Whether creating or updating a consumer with `config` may scan many messages.
     #[doc(hidden)]
     #[must_use]

@@ -1,21 +1,26 @@
-//! Serialises the creation and update of consumers. Each request sees the result of the previous one, so that the
-//! checks of names, limits and filters hold for concurrent requests.
+//! Orders the creation and update of consumers. A request sees the result of the earlier ones that could affect its
+//! checks of names, limits and filters. Independent requests run concurrently, and share their syncs.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use natterjack_jetstream::{Command, Outcome};
+use natterjack_jetstream::consumer::Consumer;
+use natterjack_jetstream::limits::IN_FLIGHT_ENTRIES_MAX;
+use natterjack_jetstream::{Command, Outcome, StreamGroup};
 use natterjack_jsapi::consumer::ConsumerConfig;
 
 use super::StreamTask;
-use crate::api::ConsumerCreation;
+use crate::api::ParsedCreation;
 use crate::stream::requests::Reply;
 use crate::time;
+
+/// Maximum number of concurrent proposals, which leaves room for messages and acks.
+const IN_FLIGHT_MAX: usize = IN_FLIGHT_ENTRIES_MAX / 2;
 
 /// A request that creates or updates a consumer.
 pub(crate) enum Creation {
     /// A client's request.
-    Requested(Box<ConsumerCreation>),
+    Requested(Box<ParsedCreation>),
     /// Recreates a durable consumer that the stream's only replica has lost, unless it exists.
     Lost {
         name: String,
@@ -27,17 +32,30 @@ pub(crate) enum Creation {
 }
 
 impl Creation {
-    /// Starts once no other creation is in flight.
+    /// Starts after the queued creations, once it depends on none in flight.
     pub(crate) fn enqueue(self, task: &mut StreamTask) {
-        if task.creations.in_flight {
-            task.creations.waiting.push_back(self);
-        } else {
+        let queue = &mut task.creations;
+        if queue.waiting.is_empty() && self.may_start(&mut task.cx.group, &queue.in_flight) {
             self.start(task);
+        } else {
+            queue.waiting.push_back(self);
+        }
+    }
+
+    fn may_start(&self, group: &mut StreamGroup, in_flight: &[String]) -> bool {
+        match self {
+            _ if in_flight.is_empty() => true,
+            Self::Requested(creation) => {
+                in_flight.len() < IN_FLIGHT_MAX && creation.is_independent(group, in_flight)
+            }
+            Self::Lost { .. } | Self::Policy => false,
         }
     }
 
     fn start(self, task: &mut StreamTask) {
         match self {
+            // A follower's proposal would never end, and would block the queue after the next election.
+            _ if task.cx.is_follower => {}
             Self::Requested(creation) => creation.start(task),
             Self::Lost { name, config, reply } => recreate(task, name, *config, reply),
             Self::Policy => task.propose_policy_update(),
@@ -48,10 +66,17 @@ impl Creation {
 /// Queue of requests that create or update consumers.
 #[derive(Default)]
 pub(super) struct CreationQueue {
-    /// Whether a proposal is in flight.
-    in_flight: bool,
-    /// Requests that wait for that proposal.
+    /// Names of the consumers with a proposal in flight.
+    in_flight: Vec<String>,
+    /// Requests that wait for those proposals.
     waiting: VecDeque<Creation>,
+}
+
+impl CreationQueue {
+    fn pop_ready(&mut self, group: &mut StreamGroup) -> Option<Creation> {
+        self.waiting
+            .pop_front_if(|next| next.may_start(group, &self.in_flight))
+    }
 }
 
 /// Proposes a consumer, passes the outcome to `continuation`, and then starts the next queued creations. An unlogged
@@ -69,14 +94,18 @@ pub(crate) fn propose_consumer(
         Ok(outcome) => return respond(task, outcome, continuation),
         Err(command) => command,
     };
-    task.creations.in_flight = true;
+    let name = match &command {
+        Command::ConsumerCreate(created) => Some(created.name.as_str()),
+        Command::ConsumerUpdate { id, .. } => task.cx.group.consumers().get(*id).map(Consumer::name),
+        _ => None,
+    };
+    let name = name.unwrap_or_default().to_owned();
+    task.creations.in_flight.push(name.clone());
     task.proposals
         .propose(&mut task.cx, command, move |task, outcome| {
-            task.creations.in_flight = false;
+            task.creations.in_flight.retain(|other| *other != name);
             respond(task, outcome, continuation);
-            while !task.creations.in_flight
-                && let Some(next) = task.creations.waiting.pop_front()
-            {
+            while let Some(next) = task.creations.pop_ready(&mut task.cx.group) {
                 next.start(task);
             }
         });
@@ -107,7 +136,6 @@ fn respond(task: &mut StreamTask, outcome: Outcome, continuation: impl FnOnce(&m
 fn recreate(task: &mut StreamTask, name: String, config: ConsumerConfig, reply: Reply<Outcome>) {
     let cx = &mut task.cx;
     match cx.group.consumers().lookup(&name) {
-        _ if cx.is_follower => {}
         Some(_) => reply.send(Outcome::Done),
         None => {
             let (account, stream) = (&cx.outbox.dispatcher.account.name, &cx.stream.name);

@@ -75,7 +75,7 @@ impl StreamTask {
     /// Proposes the next update of the pass.
     pub(super) fn propose_policy_update(&mut self) {
         let cx = &mut self.cx;
-        if cx.is_follower || cx.is_disabled || !cx.outbox.host.serves_clients() {
+        if cx.is_disabled || !cx.outbox.host.serves_clients() {
             return;
         }
         let remaining = self

@@ -13,11 +13,12 @@ use self::follower::{DeferredGets, Progress};
 use self::in_flight::DeferredReads;
 use self::lease::LeaseWaiters;
 use super::StreamTask;
+use super::consumer_creation::Creation;
 use super::context::StreamContext;
 use super::direct_get::DirectGet;
 use crate::account::JsAccount;
 use crate::api::cluster::forwarding;
-use crate::api::{ConsumerCreation, StreamApiRequest, StreamCall};
+use crate::api::{StreamApiRequest, StreamCall};
 use crate::stream::requests::{Reply, TaskRequest};
 use crate::time;
 
@@ -28,7 +29,7 @@ pub(crate) enum Read {
     ListEntry(Reply<StreamInfo>),
     DirectGet(DirectGet),
     /// The creation of a consumer that starts before it is logged.
-    Reader(Box<ConsumerCreation>),
+    Reader(Creation),
     /// A pull request that does not wait for messages.
     Pull {
         consumer: u32,
@@ -67,7 +68,7 @@ impl Read {
                 reply.send(info);
             }
             Self::DirectGet(get) => get.answer(cx),
-            Self::Reader(creation) => creation.wait_for_turn(task),
+            Self::Reader(creation) => creation.enqueue(task),
             Self::Pull {
                 consumer,
                 reply,

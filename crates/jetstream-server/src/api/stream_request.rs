@@ -82,6 +82,8 @@ impl StreamApiRequest {
             StreamCall::Purge => return self.purge(task),
             StreamCall::GetMessage => return self.get_message(&mut task.cx),
             StreamCall::DeleteMessage => return self.delete_message(task),
+            // A server that was just deposed has no live consumers, and would deny that they exist.
+            _ if task.cx.is_follower => return,
             StreamCall::ConsumerNames => self.consumer_names(&mut task.cx),
             StreamCall::ConsumerList => return self.consumer_list(&mut task.cx),
             StreamCall::ConsumerInfo(name) => return self.route_consumer_info(&mut task.cx, name),

@@ -154,21 +154,28 @@ pub(crate) async fn request(
     payload: &str,
     count: usize,
 ) -> Vec<(String, String)> {
+    request_all(host, &[(subject, payload)], count).await
+}
+
+/// Like [`request`], for several subjects and payloads in order.
+async fn request_all(host: &Arc<Host>, requests: &[(&str, &str)], count: usize) -> Vec<(String, String)> {
     let collector = Arc::new(Collector::default());
     let account = host.jetstream().unwrap().account("$G").unwrap();
     let reply = format!("_INBOX.{}", rand::random::<u64>());
     let sub = Sub::service(reply.as_bytes(), Arc::clone(&collector) as Arc<dyn Service>);
     account.account.subscribe(&sub);
     let mut outbox = Outbox::new(host, &account.account);
-    outbox.send(
-        subject.as_bytes(),
-        Some(reply.as_bytes()),
-        b"",
-        payload.as_bytes(),
-    );
+    for (subject, payload) in requests {
+        outbox.send(
+            subject.as_bytes(),
+            Some(reply.as_bytes()),
+            b"",
+            payload.as_bytes(),
+        );
+    }
     drop(outbox);
     let enough = || async { (collector.0.lock().len() >= count).then_some(()) };
-    wait_until(subject, enough).await;
+    wait_until(requests[0].0, enough).await;
     account.account.unsubscribe(&sub);
     std::mem::take(&mut *collector.0.lock())
 }
@@ -370,4 +377,38 @@ async fn a_member_whose_log_fails_is_replaced() {
     let next = leader(&nodes).await;
     nodes[next].publish(5..10).await;
     wait_until("replicas agree", || digests_match(&nodes)).await;
+}
+
+/// A cluster's API task passes such requests on while the stream's task is being deposed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_drops_consumer_requests_and_serves_them_once_it_leads() {
+    let net = MemoryNetwork::default();
+    let nodes = ALL.map(|id| Node::start(id, &net));
+    for node in nodes.iter().rev() {
+        node.start_replica().await;
+    }
+    let first = leader(&nodes).await;
+    let create = (
+        "$JS.API.CONSUMER.CREATE.S.c",
+        r#"{"stream_name":"S","config":{"durable_name":"c"}}"#,
+    );
+    nodes[first].request(create.0, create.1, 1).await;
+    let requests = [
+        create,
+        ("$JS.API.CONSUMER.INFO.S.c", ""),
+        ("$JS.API.CONSUMER.NAMES.S", ""),
+        ("$JS.API.CONSUMER.DELETE.S.c", ""),
+        ("$JS.API.STREAM.INFO.S", ""),
+    ];
+    for follower in [1, 2].map(|n| &nodes[(first + n) % ALL.len()]) {
+        let replies = request_all(&follower.host, &requests, 1).await;
+        assert!(replies[0].1.contains("stream_info_response"), "{replies:?}");
+    }
+
+    nodes[first].set_jetstream_enabled(false).await;
+    let created = nodes[leader(&nodes).await].request(create.0, create.1, 1).await;
+    assert!(created[0].1.contains(r#""name":"c""#), "{created:?}");
+    for node in &nodes {
+        node.set_jetstream_enabled(false).await;
+    }
 }

@@ -66,6 +66,7 @@ fn a_leader_without_a_lease_starts_no_reader() -> Outcome {
         assert_eq!(create_reader(&client).await?["num_pending"], 1);
         let signal_followers = |signal| (1..3).try_for_each(|n| servers[(leader + n) % 3].signal(signal));
         signal_followers(Signal::STOP)?;
+        // Only time ends a lease.
         sleep(LEASE).await;
         let answer = timeout(LEASE, create_reader(&client)).await;
         let is_created = matches!(&answer, Ok(Ok(info)) if info.get("error").is_none());

@@ -94,7 +94,7 @@ impl<'a> CrashImage<'a> {
                 Op::SyncFolder { path } => {
                     folders.insert(path, true);
                 }
-                Op::Write { inode, .. } | Op::Grow { inode, .. } => {
+                Op::Write { inode, .. } | Op::Grow { inode, .. } | Op::Shrink { inode, .. } => {
                     *is_durable = files.get(inode).copied().unwrap_or(false);
                 }
                 Op::Folder { path }

@@ -178,8 +178,16 @@ pub trait DiskFile: Send + Sync + Debug {
         fill_paced(self, len, || Ok(()))
     }
 
-    /// Maps the first `len` bytes for reading. Later writes below `len` are visible in the mapping. The file must never
-    /// shrink.
+    /// Truncates the file to `len` bytes if it is longer.
+    ///
+    /// # Errors
+    /// When that is unsupported, and on an I/O error.
+    fn shrink(&self, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Maps the first `len` bytes for reading. Later writes below `len` are visible in the mapping. Bytes that
+    /// [`Self::shrink`] has removed must not be read.
     ///
     /// # Errors
     /// When the file is shorter, or on an I/O error.

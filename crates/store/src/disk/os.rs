@@ -233,6 +233,13 @@ impl DiskFile for OsFile {
         Ok(())
     }
 
+    fn shrink(&self, len: u64) -> io::Result<()> {
+        if self.len()? > len {
+            self.file.set_len(len)?;
+        }
+        Ok(())
+    }
+
     fn map(&self, len: usize) -> io::Result<Bytes> {
         Ok(Bytes::from_owner(CountedMapping::new(map::map(&self.file, len)?)))
     }

@@ -397,6 +397,18 @@ impl DiskFile for SimFile {
         Ok(())
     }
 
+    fn shrink(&self, len: u64) -> io::Result<()> {
+        if self.len()? <= len {
+            return Ok(());
+        }
+        let mut state = self.0.0.lock();
+        if state.change_fails() {
+            return Err(injected_error());
+        }
+        state.run(Op::Shrink { inode: self.1, len });
+        Ok(())
+    }
+
     fn map(&self, len: usize) -> io::Result<Bytes> {
         let mut state = self.0.0.lock();
         state.read()?;

@@ -24,6 +24,10 @@ pub(super) enum Op {
         inode: Inode,
         len: u64,
     },
+    Shrink {
+        inode: Inode,
+        len: u64,
+    },
     Sync {
         inode: Inode,
     },
@@ -88,6 +92,9 @@ impl Tree {
         match op {
             Op::Write { inode, at, data } => self.write(*inode, *at, data),
             Op::Grow { inode, len } => self.write(*inode, *len, &[]),
+            Op::Shrink { inode, len } => {
+                self.files[*inode].truncate(usize::try_from(*len).unwrap_or(usize::MAX))
+            }
             Op::Folder { path } => {
                 self.folders.insert(path.clone());
             }

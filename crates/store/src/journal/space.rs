@@ -15,7 +15,7 @@ const MARGIN_DIVISOR: u64 = 4;
 /// Space is low when less than this multiple of the reserve is free beyond those needs.
 const LOW_RESERVES: u64 = 8;
 
-/// Bytes of a stream's messages that are not in a segment yet. They count towards the total of all streams.
+/// Bytes of a stream's messages that may still be copied to a segment. They count towards the total of all streams.
 #[derive(Debug, Default)]
 pub(crate) struct UndrainedBytes {
     bytes: u64,

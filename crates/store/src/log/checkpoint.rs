@@ -283,6 +283,7 @@ impl StreamLog {
         self.jobs.truncations_at_checkpoint = self.jobs.truncations;
         self.jobs.erase_at_checkpoint = self.jobs.erase.len();
         self.jobs.scrub_at_checkpoint = self.jobs.scrub.len();
+        self.jobs.links.on_checkpoint_started();
         let mut checkpoint = Checkpoint {
             applied,
             label: self.label.clone(),
@@ -343,6 +344,7 @@ impl StreamLog {
         match outcome {
             Ok(applied) => {
                 self.checkpointed = applied;
+                self.jobs.links.on_checkpoint_durable();
                 self.jobs.truncations -= self.jobs.truncations_at_checkpoint;
                 if self.member.is_some() {
                     // A replica purges its log once the other replicas have the entries, so more checkpoints would not

@@ -3,6 +3,7 @@
 
 pub(super) mod rebuild;
 pub(super) mod salvage;
+mod trim;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -13,7 +14,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::checkpoint::{Checkpoint, SegmentEntry};
+use super::drain::Jobs;
 use super::drain::layout::IntactBatches;
+use super::drain::link::Links;
 use super::read::cache::ReadCache;
 use super::subjects::empty_subject_index;
 use super::upkeep::verify::Verify;
@@ -98,6 +101,10 @@ impl StreamLog {
         let log = Self {
             worker: context.worker.for_stream(),
             read_cache: ReadCache::new(Arc::clone(&context.memory)),
+            jobs: Jobs {
+                links: Links::new(&context.journal),
+                ..Jobs::default()
+            },
             context,
             group,
             dir: files.dir,
@@ -129,7 +136,6 @@ impl StreamLog {
             lost: Mutex::default(),
             is_miscounted: false,
             replay_end: LogIndex(0),
-            jobs: super::drain::Jobs::default(),
             pins: super::snapshot::Pins::default(),
             verify: Verify::default(),
             bytes_since_checkpoint: 0,
@@ -192,6 +198,13 @@ impl StreamLog {
         entries.retain(|entry| entry.index > checkpoint.applied);
         if both_intact {
             entries = log.fill_gaps(entries, &checkpoint, journal.may_be_truncated)?;
+            // After a loss in the journal, the segment may have the only copy of later messages.
+            let has_loss = context.lossy || entries.iter().any(|entry| entry.frame().is_none());
+            if !has_loss && let Err(error) = log.trim_unsealed(&checkpoint) {
+                context
+                    .damage
+                    .notice(format!("group {group}: trimming a segment failed: {error}"));
+            }
         }
         log.replay_end = entries.last().map_or(checkpoint.applied, |e| e.index);
         Ok(Opened {

@@ -197,6 +197,26 @@ impl Blocks {
         self.state.lock().table.retain(|e| e.start < len);
     }
 
+    /// Cuts the trailing blocks with records from offset `len` on off the file. No job may be using it.
+    pub(crate) fn trim(&self, disk: &dyn Disk, len: u64) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let found = find(&state.map.bytes());
+        let unused = found.iter().rev().take_while(|(_, head)| head.start >= len);
+        let Some(&(end, _)) = unused.last() else {
+            return Ok(());
+        };
+        let file = disk.open_existing(&self.path)?;
+        let map = self.pool.content(
+            &self.path,
+            file.as_ref(),
+            usize::try_from(end).map_err(io::Error::other)?,
+        )?;
+        file.shrink(end)?;
+        (state.map, state.end) = (map, end);
+        state.old.retain(|(at, _)| *at < end);
+        Ok(())
+    }
+
     /// Releases the resident pages of the file's mapping, if it is mapped.
     pub(super) fn release_pages(&self) {
         let content = self.state.lock().map.clone();

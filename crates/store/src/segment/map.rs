@@ -1,8 +1,8 @@
 //! Read-only mappings of files. This is the workspace's only `unsafe` code, apart from an allocator option and a scheduler hint.
 //!
-//! A mapping's length is fixed, and the file is at least that long when it is mapped. The store never shortens existing
-//! files; it replaces and removes them. Bytes after the published end may change under a reader but are never read:
-//! every record is verified before use.
+//! A mapping's length is fixed, and the file is at least that long when it is mapped. The store never shortens a
+//! file below its published end. Bytes after that end may change under a reader but are never read: every record is
+//! verified before use.
 //!
 //! Another program may still truncate a file, or a device may fail to read a page. The kernel then sends SIGBUS to the
 //! reading thread, which would kill the process. [`handle_sigbus`] replaces the missing page with zeros: the read

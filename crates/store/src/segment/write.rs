@@ -23,6 +23,9 @@ use crate::segment::deleted::SlotSet;
 
 /// Minimum size of a segment file, bytes.
 const GROW_BYTES_MIN: u64 = 4 * 1024;
+/// Free space below which a segment allocates only what it writes, bytes. It exceeds the journal's usual size, since
+/// the space for copying all of that to segments must stay free.
+const PREALLOCATION_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 /// Maximum resident bytes of a segment while its index is built.
 const RESIDENT_BYTES_MAX: usize = 1024 * 1024;
 /// A rewrite syncs after this many bytes, so that the journal's syncs do not wait behind the whole file.
@@ -165,9 +168,11 @@ pub(crate) fn append(
     if file.len()? < end {
         // Doubling keeps the number of mappings small; the cap avoids a mostly empty file at the end.
         let doubled = end.next_power_of_two().max(GROW_BYTES_MIN);
-        let wanted = doubled.min(cap.max(end)).max(end);
+        let free = target.disk.free_bytes(&target.dir);
+        let is_low = free.is_some_and(|free| free < PREALLOCATION_FREE_BYTES_MIN);
+        let wanted = if is_low { end } else { doubled.min(cap).max(end) };
         match file.reserve(wanted) {
-            // A purge must succeed on a full disk, so retry with only the space needed.
+            // Free space may be unknown, or limited by a quota.
             Err(error) if is_full(&error) && wanted > end => file.reserve(end)?,
             other => other?,
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::layout::lay_out_linked;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::linkable::{FRAMES_AT, record_spans};
-use crate::journal::{Erasure, Journal, Records, Scope};
+use crate::journal::{Erasure, Journal, Records, Scope, UndrainedBytes};
 use crate::log::checkpoint::Erase;
 use crate::log::{DRAIN_BYTES, LARGE_TAIL_BYTES_MAX, Storage, StreamLog};
 use crate::segment::write::Target;
@@ -24,9 +24,28 @@ pub(crate) struct Links {
     pub(crate) erased_through: Seq,
     /// Erases that the journal has taken over, and whether each is complete.
     erasing: Vec<(Erase, Arc<AtomicBool>)>,
+    /// Linked messages that no durable checkpoint covers. A replay would copy them, so that space must stay free.
+    unsaved: UndrainedBytes,
+    /// Bytes of `unsaved` that the running checkpoint covers.
+    unsaved_at_checkpoint: u64,
 }
 
 impl Links {
+    pub(crate) fn new(journal: &Journal) -> Self {
+        Self {
+            unsaved: journal.undrained_counter(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn on_checkpoint_started(&mut self) {
+        self.unsaved_at_checkpoint = self.unsaved.bytes();
+    }
+
+    pub(crate) fn on_checkpoint_durable(&mut self) {
+        self.unsaved.sub(self.unsaved_at_checkpoint);
+    }
+
     /// Returns the erases that are not complete yet.
     pub(crate) fn unfinished(&mut self) -> impl Iterator<Item = Erase> {
         self.erasing.retain(|(_, done)| !done.load(Ordering::Acquire));
@@ -96,8 +115,9 @@ impl StreamLog {
         let Some(segment) = self.segments.back_mut() else {
             return false;
         };
-        let at = segment.len;
+        let (at, live_before) = (segment.len, segment.live_bytes);
         let layout = lay_out_linked(segment, self.tail.range(self.tail_assigned..), &locations);
+        self.jobs.links.unsaved.add(segment.live_bytes - live_before);
         self.tail_assigned += layout.covers;
         self.queue_drain(at, layout);
         true

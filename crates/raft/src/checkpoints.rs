@@ -75,7 +75,8 @@ impl Checkpoints {
     ) {
         let Some(at) = applied_state.at else { return };
         self.retention.record_checkpoint(log.is_pinning(), log.purged());
-        if at.index > group.store().checkpointed() {
+        let saved = group.store().checkpointed();
+        if at.index > saved || at.index == saved && group.store().has_obsolete_files() {
             let mut state = group.checkpoint();
             applied_state.encode(&mut state);
             group.store().checkpoint(at.index, state.into());
@@ -132,9 +133,76 @@ impl Checkpoints {
 
 #[cfg(test)]
 mod tests {
-    use natterjack_store::LogIndex;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use natterjack_jetstream::Now;
+    use natterjack_jetstream::consumer::Names;
+    use natterjack_jsapi::GoTime;
+    use natterjack_jsapi::stream::StreamConfig;
+    use natterjack_store::disk::sim::SimDisk;
+    use natterjack_store::{
+        BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, LogIndex, NewRecord, Seq, Store,
+        StoreOptions, StreamOptions,
+    };
 
     use super::*;
+    use crate::member::Position;
+
+    #[test]
+    fn an_idle_replica_frees_a_rewritten_segment() {
+        let disk = SimDisk::default();
+        let store = Store::open_stepped(Arc::new(disk.clone()), Path::new("/s"), &StoreOptions::default());
+        let options = StreamOptions {
+            segment_bytes: 4096,
+            ..StreamOptions::default()
+        };
+        let (log, messages) = store.unwrap().create_member_stream(GroupId(1), &options).unwrap();
+        let (config, now) = (
+            StreamConfig::default(),
+            Now {
+                wall_ns: 0,
+                mono_ns: 0,
+            },
+        );
+        let mut group =
+            StreamGroup::restore_replica(config, GoTime(0), messages, Names::default(), None, now);
+        let mut batch = BatchBuilder::default();
+        for (seq, bytes) in [(1, 3500), (2, 1000)] {
+            batch.push(&NewRecord {
+                seq: Seq(seq),
+                subject: b"s",
+                payload: &vec![7; bytes],
+                ..NewRecord::default()
+            });
+        }
+        let (index, body) = (LogIndex(1), EntryBody::Messages(batch.finish()));
+        group
+            .store()
+            .append(&Committed { index, body }, &mut IgnoreRemoved);
+
+        let mut checkpoints = Checkpoints::default();
+        let mut checkpoint = |group: &mut StreamGroup, index| {
+            let state = AppliedState {
+                at: Some(Position { term: 1, index }),
+                ..AppliedState::default()
+            };
+            checkpoints.begin(group, None::<&Member>, &log, state);
+            (0..2).for_each(|_| _ = group.store().upkeep(0));
+            let files = disk.files().into_iter();
+            files
+                .filter(|(path, _)| path.extension().is_some_and(|e| e == "dat"))
+                .count()
+        };
+        assert_eq!(checkpoint(&mut group, LogIndex(1)), 1);
+        group.store().remove(Seq(1), false, &mut IgnoreRemoved);
+        assert_eq!(
+            checkpoint(&mut group, LogIndex(2)),
+            2,
+            "the segment is rewritten afterwards"
+        );
+        assert_eq!(checkpoint(&mut group, LogIndex(2)), 1);
+    }
 
     fn purged(index: u64) -> Option<LogId> {
         Some(LogId {

@@ -227,6 +227,11 @@ pub trait MsgStore: Send + Debug {
     fn stuck_bytes(&self) -> u64 {
         0
     }
+    /// Whether a checkpoint would free files, even without new entries.
+    #[doc(hidden)]
+    fn has_obsolete_files(&self) -> bool {
+        false
+    }
     /// Makes a checkpoint of everything up to `applied` and the owner's state, in the background.
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes);
     /// Index of the last durable checkpoint. A replica returns 0 from a [truncation](Self::truncate) until a later

@@ -18,7 +18,7 @@ use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog
 use crate::disk::is_full;
 use crate::ids::{LogIndex, Seq};
 use crate::journal::linkable::LinkableFile;
-use crate::journal::{Erasure, Scope};
+use crate::journal::{Erasure, Journal, Scope, UndrainedBytes};
 use crate::record::ALIGN;
 use crate::segment::blocks::Blocks;
 use crate::segment::data::Data;
@@ -58,6 +58,8 @@ pub(super) struct Jobs {
     pub(super) rewriting: Option<RewriteJob>,
     /// Earliest time of the next rewrite after a failed one, nanoseconds.
     pub(super) rewrite_retry_ns: Option<i64>,
+    /// Space that the journal must leave free for that retry.
+    pub(super) rewrite_space: UndrainedBytes,
     /// Sealed segments that still need an index.
     pub(super) unindexed: Vec<SegmentId>,
     pub(super) checkpoint: Option<Outcome<io::Result<LogIndex>>>,
@@ -99,6 +101,14 @@ pub(super) struct ScrubJob {
 }
 
 impl Jobs {
+    pub(super) fn new(journal: &Journal) -> Self {
+        Self {
+            rewrite_space: journal.undrained_counter(),
+            links: link::Links::new(journal),
+            ..Self::default()
+        }
+    }
+
     /// Records that are still to be overwritten in segments.
     pub(super) fn pending_erases(&mut self) -> Vec<Erase> {
         self.links

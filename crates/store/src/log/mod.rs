@@ -352,6 +352,10 @@ impl MsgStore for StreamLog {
         self.checkpointed
     }
 
+    fn has_obsolete_files(&self) -> bool {
+        !self.jobs.garbage.is_empty()
+    }
+
     fn is_behind(&self) -> bool {
         let bytes = self.undrained.bytes();
         let is_large = crate::segment::index::collector::are_large(self.tail.len(), bytes);

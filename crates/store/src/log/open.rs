@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use super::checkpoint::{Checkpoint, SegmentEntry};
 use super::drain::Jobs;
 use super::drain::layout::IntactBatches;
-use super::drain::link::Links;
 use super::read::cache::ReadCache;
 use super::subjects::empty_subject_index;
 use super::upkeep::verify::Verify;
@@ -101,10 +100,7 @@ impl StreamLog {
         let log = Self {
             worker: context.worker.for_stream(),
             read_cache: ReadCache::new(Arc::clone(&context.memory)),
-            jobs: Jobs {
-                links: Links::new(&context.journal),
-                ..Jobs::default()
-            },
+            jobs: Jobs::new(&context.journal),
             context,
             group,
             dir: files.dir,

@@ -35,10 +35,9 @@ impl StreamLog {
         }
         self.maintain_subject_index(now_ns);
         self.check_mapping_faults();
-        // Rewriting frees space but needs some first.
+        self.seal_sparse_last();
+        self.start_rewrite(now_ns);
         if !self.context.journal.is_out_of_space() {
-            self.seal_sparse_last();
-            self.start_rewrite(now_ns);
             self.index_one();
         }
         // While space is short, only a checkpoint allows files to be removed.

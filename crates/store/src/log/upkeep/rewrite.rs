@@ -17,18 +17,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::disk::is_full;
 use crate::ids::Seq;
 use crate::log::checkpoint::Erase;
 use crate::log::drain::RETRY_NS;
 use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::record::RecordView;
 use crate::segment::data::Data;
-use crate::segment::write::{self, Sealed};
+use crate::segment::write::{self, Sealed, Target};
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
 use crate::worker::Outcome;
 
 /// The first segment is not rewritten while its deleted bytes are less than the stream's size divided by this.
 const FIRST_SEGMENT_DIVISOR: u64 = 4;
+
+/// Space that a rewrite leaves for its index and the checkpoint, bytes. Small rewrites leave their own size.
+const MARGIN_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A segment that is being rewritten.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(crate) struct RewriteJob {
     /// The segment before the rewrite.
     pub(crate) old: SegmentId,
     new: SegmentId,
+    /// Free space that the job needs, bytes.
+    space: u64,
     outcome: Outcome<io::Result<Sealed>>,
 }
 
@@ -78,6 +84,7 @@ impl StreamLog {
         if self.jobs.rewriting.is_some() || self.jobs.rewrite_retry_ns.is_some() {
             return;
         }
+        let only_sparse = self.context.journal.is_full();
         let must_encrypt = self.storage == Storage::File && self.context.pool.vault.is_some();
         let wanted = |(n, s): &(usize, &Segment)| {
             let (len, live_bytes) = self.file_usage(*n);
@@ -89,14 +96,14 @@ impl StreamLog {
             s.sealed
                 && s.live() > 0
                 && s.end() <= self.tail_base
-                && (sparse || (must_encrypt && !s.data.is_encrypted()) || is_fragmented())
+                && (sparse || !only_sparse && (must_encrypt && !s.data.is_encrypted() || is_fragmented()))
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
                 // An interrupted rewrite may have left a file of that name, and the next checkpoint would then remove
                 // the new file.
                 && !self.is_garbage(rewritten(s.id()))
         };
         let Some((_, segment)) = self.segments.iter().enumerate().find(wanted) else {
-            return;
+            return self.jobs.rewrite_space.clear();
         };
         let offsets: Vec<u32> = (0..segment.slots)
             .map(|n| {
@@ -111,17 +118,25 @@ impl StreamLog {
         let new = rewritten(old);
         let target = self.target(new);
         let memory = self.storage == Storage::Memory;
+        // The old file is freed by a checkpoint, which must write the tail first.
+        let space = segment.live_bytes + self.undrained.bytes() + segment.live_bytes.min(MARGIN_BYTES_MAX);
         let outcome = self.worker.submit(move || {
             if memory {
                 rewrite_memory(&data, &offsets, &deleted, new.base)
             } else {
+                require_space(&target, space)?;
                 write::rewrite(&target, &data, &offsets, &deleted).inspect_err(|_| {
                     // The partial file may have filled the disk. If this fails, it is removed at the next open.
                     let _ignored = target.disk.remove(&target.data_path());
                 })
             }
         });
-        self.jobs.rewriting = Some(RewriteJob { old, new, outcome });
+        self.jobs.rewriting = Some(RewriteJob {
+            old,
+            new,
+            space,
+            outcome,
+        });
     }
 
     pub(crate) fn collect_rewritten(&mut self, now_ns: i64) {
@@ -131,9 +146,15 @@ impl StreamLog {
         let Some(job) = self.jobs.rewriting.take() else {
             return;
         };
+        self.jobs.rewrite_space.clear();
         let sealed = match outcome {
             Ok(sealed) => sealed,
             Err(error) => {
+                if is_full(&error) && self.context.journal.is_full() {
+                    // This may be the only way to free space, so it gets the reserve.
+                    self.jobs.rewrite_space.add(job.space);
+                    self.context.journal.notify_disk_full();
+                }
                 self.context.damage.warn(format!(
                     "group {}: rewriting a segment failed: {error}",
                     self.group
@@ -177,6 +198,14 @@ impl StreamLog {
         self.bytes_since_checkpoint += segment.live_bytes;
         self.mark_dirty();
         self.drop_empty_segments();
+    }
+}
+
+/// Fails if the disk of `target` has fewer than `bytes` free.
+fn require_space(target: &Target, bytes: u64) -> io::Result<()> {
+    match target.disk.free_bytes(&target.dir) {
+        Some(free) if free < bytes => Err(io::ErrorKind::StorageFull.into()),
+        _ => Ok(()),
     }
 }
 

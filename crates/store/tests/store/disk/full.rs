@@ -354,6 +354,10 @@ fn failed_rewrites(store: &Store) -> usize {
 fn a_failed_rewrite_leaves_no_partial_file() {
     let mut stream = sparse_stream_without_room();
     let before = segment_files(&stream.disk);
+    stream.disk.set_faults(Faults {
+        fail_sync_from: Some(0),
+        ..Faults::default()
+    });
     stream.upkeep();
     assert_eq!(failed_rewrites(&stream.store), 1);
     assert_eq!(segment_files(&stream.disk), before);
@@ -374,4 +378,30 @@ fn a_failed_rewrite_is_retried_after_a_delay() {
     stream.log.upkeep(due_ns);
     assert_eq!(segment_files(&stream.disk), before + 1);
     assert!(stream.log.next_upkeep_ns().unwrap() > due_ns);
+}
+
+/// No segment becomes empty, so only a rewrite can free space.
+#[test]
+fn a_rewrite_gets_the_reserve_of_a_full_disk() {
+    let disk = SimDisk::default();
+    disk.set_faults(Faults {
+        capacity: Some(6 * MIB),
+        ..Faults::default()
+    });
+    let options = StoreOptions {
+        journal_file_bytes: 64 * 1024,
+        journal_files_max: 2,
+        reserve_bytes: 2 * MIB,
+        ..StoreOptions::default()
+    };
+    let store = Store::open_stepped(Arc::new(disk.clone()), Path::new("/s"), &options).unwrap();
+    let mut stream = Stream::create(disk, store, 4 * MIB);
+    let keep = stream.fill() * 2 / 5;
+    let purge = Purge {
+        keep,
+        ..Purge::default()
+    };
+    stream.log.purge(&purge, &mut IgnoreRemoved);
+    stream.resume();
+    assert_eq!(stream.log.state().msgs, keep + 1);
 }

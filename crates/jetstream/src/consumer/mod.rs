@@ -6,6 +6,7 @@ mod admin;
 pub mod config;
 mod deliver;
 mod events;
+mod ids;
 mod machine;
 mod persistence;
 mod priority;
@@ -35,6 +36,7 @@ pub(crate) use admin::clamp_replicas;
 pub use admin::replicas;
 pub use config::{CheckContext, Limits, check_group_name};
 use deliver::Scratch;
+use ids::NextId;
 use machine::ConsumerParts;
 pub(crate) use machine::filter_set;
 pub use machine::{Consumer, Names};
@@ -89,7 +91,7 @@ pub struct Consumers {
     changed: Vec<Changed>,
     /// Consumers that moved to or from this server since the last `take_moved`.
     moved: Vec<u32>,
-    next_id: u32,
+    next_id: NextId,
     /// This server's id, if the stream is replicated.
     me: u64,
     /// Number of consumer visits, which tests use to bound the work per message.
@@ -140,7 +142,6 @@ impl Consumers {
     pub fn new(names: Names) -> Self {
         Self {
             names: Arc::new(names),
-            next_id: 1,
             ..Self::default()
         }
     }
@@ -250,10 +251,8 @@ impl Consumers {
         let mut bytes = Vec::new();
         state.encode(&mut bytes);
         encode_list(&list, store.state().last_seq.0, &mut bytes);
-        let id = self.next_id;
-        self.next_id += 1;
         Created {
-            id,
+            id: self.allocate_id(),
             name,
             config,
             created: GoTime(now.wall_ns),
@@ -261,8 +260,18 @@ impl Consumers {
         }
     }
 
+    fn allocate_id(&mut self) -> u32 {
+        self.next_id.allocate(|id| self.slots.contains_key(&id))
+    }
+
     /// Adds a consumer.
     pub fn apply_create(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
+        self.next_id.advance_past(created.id);
+        self.load(created, store, now);
+    }
+
+    /// Adds a consumer whose id may be old.
+    fn load(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
         let mut bytes = created.state.as_slice();
         let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
         let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
@@ -276,7 +285,6 @@ impl Consumers {
             last_list,
             replay_end,
         };
-        self.next_id = self.next_id.max(created.id + 1);
         self.record_changed(created.id, &created.name, ChangeKind::Created);
         let mut consumer = Consumer::new(parts, &self.names, store, now);
         consumer.is_remote = consumer.state.owner.is_remote(self.me);

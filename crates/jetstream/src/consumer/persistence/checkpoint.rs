@@ -85,7 +85,7 @@ pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
 }
 
 impl Consumers {
-    /// Makes an unlogged consumer a logged one, and returns it in its present state, for the log.
+    /// Marks an unlogged consumer as logged, and returns its current state for the log entry.
     pub(crate) fn start_logging(&mut self, id: u32) -> Option<Created> {
         let consumer = self.get_mut(id).filter(|c| c.is_unlogged)?;
         consumer.is_unlogged = false;
@@ -100,7 +100,7 @@ impl Consumers {
 
     /// Appends all logged consumers for a checkpoint.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put(out, u64::from(self.next_id));
+        put(out, u64::from(self.next_id.0));
         let logged = || {
             self.ids()
                 .filter_map(|id| self.get(id))
@@ -123,12 +123,11 @@ impl Consumers {
 
     /// Reads what [`Self::encode`] wrote.
     pub fn decode(&mut self, bytes: &mut &[u8], store: &mut dyn MsgStore, now: Now) -> Option<()> {
-        let next_id = u32::try_from(take(bytes)?).ok()?;
+        self.next_id.0 = u32::try_from(take(bytes)?).ok()?;
         for _ in 0..take(bytes)? {
             let created = take_created(bytes)?;
-            self.apply_create(&created, store, now);
+            self.load(&created, store, now);
         }
-        self.next_id = self.next_id.max(next_id);
         Some(())
     }
 }

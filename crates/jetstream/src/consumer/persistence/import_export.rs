@@ -290,10 +290,8 @@ impl Consumers {
         state.encode(&mut bytes);
         encode_list(&LastPerSubject::default(), last, &mut bytes);
         encode_tail(state, &mut bytes);
-        let id = self.next_id;
-        self.next_id += 1;
         Created {
-            id,
+            id: self.allocate_id(),
             name: meta.name,
             config: meta.config,
             created: meta.created,

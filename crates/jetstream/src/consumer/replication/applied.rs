@@ -10,6 +10,7 @@ use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 
 use crate::command::Command;
 use crate::consumer::admin::{clamp_replicas, set_pause};
+use crate::consumer::ids::NextId;
 use crate::consumer::persistence::checkpoint::{
     CheckpointEntry, decode_list, decode_tail, put, take, take_created,
 };
@@ -52,7 +53,7 @@ impl AppliedConsumer {
 /// The committed state of all consumers of a stream.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedConsumers {
-    next_id: u32,
+    next_id: NextId,
     consumers: BTreeMap<u32, AppliedConsumer>,
     /// Consumers whose owner is a specific server rather than the stream's leader.
     delegated: BTreeSet<u32>,
@@ -119,7 +120,10 @@ impl AppliedConsumers {
                     clamp_replicas(&mut consumer.config, stream);
                 }
             }
-            Command::ConsumerCreate(created) => self.create(created),
+            Command::ConsumerCreate(created) => {
+                self.next_id.advance_past(created.id);
+                self.create(created);
+            }
             Command::ConsumerUpdate { id, config } => {
                 if let Some(consumer) = self.consumers.get_mut(id) {
                     self.hidden -= usize::from(consumer.config.direct);
@@ -171,7 +175,6 @@ impl AppliedConsumers {
             replay_end,
             activity: Activity::default(),
         };
-        self.next_id = self.next_id.max(created.id + 1);
         self.hidden += usize::from(consumer.config.direct);
         let before = self.consumers.insert(created.id, consumer);
         self.hidden -= usize::from(before.is_some_and(|before| before.config.direct));
@@ -212,7 +215,7 @@ impl AppliedConsumers {
 
     /// Appends all consumers, as [`Consumers::decode`](super::Consumers::decode) reads them.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put(out, u64::from(self.next_id.max(1)));
+        put(out, u64::from(self.next_id.0));
         put(out, self.consumers.len() as u64);
         for (id, consumer) in &self.consumers {
             consumer.checkpoint_entry(*id).encode(out);
@@ -222,7 +225,7 @@ impl AppliedConsumers {
     /// Reads what [`Self::encode`] wrote, or [`Consumers::encode`](super::Consumers::encode).
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut applied = Self {
-            next_id: u32::try_from(take(bytes)?).ok()?,
+            next_id: NextId(u32::try_from(take(bytes)?).ok()?),
             ..Self::default()
         };
         for _ in 0..take(bytes)? {

@@ -189,7 +189,7 @@ impl Consumers {
     pub(crate) fn start_serving(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
         let known = self.changed.len();
         self.apply_delete(created.id, "", &mut Silent);
-        self.apply_create(created, store, now);
+        self.load(created, store, now);
         // The consumer was only reloaded, so do not report it as deleted and created.
         self.changed.truncate(known);
         if let Some(consumer) = self.get_mut(created.id) {

@@ -334,6 +334,7 @@ impl StreamGroup {
     }
 
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
+        self.end_config_change(&config);
         let before = self.stream.config.retention;
         let mut removed = RemovedMessages::new(!self.skips_consumer_events());
         self.consumers.clamp_replicas(&config);

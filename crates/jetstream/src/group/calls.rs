@@ -289,8 +289,8 @@ impl StreamGroup {
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
         // The command may refer to a reader, or reuse its name.
         self.log_readers();
-        if matches!(&command, Command::Config(config) if config.retention == Retention::Interest) {
-            self.log_all_consumers();
+        if let Command::Config(config) = &command {
+            self.begin_config_change(config);
         }
         if let Some(last) = self.skip_target(&command) {
             self.propose_in_order(&command, ticket);

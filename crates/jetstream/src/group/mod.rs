@@ -183,8 +183,8 @@ pub struct StreamGroup {
     last_awaited: Seq,
     json: Vec<u8>,
     restoring: bool,
-    /// Whether a change to interest retention was proposed, after which no consumer may be unlogged.
-    logs_all_consumers: bool,
+    /// Number of proposed configurations with interest retention. No consumer may be unlogged while there is one.
+    interest_proposals: usize,
     readers: readers::PendingReaders,
     /// Replication state, if the stream has other replicas.
     replica: Option<Box<replica::ReplicationState>>,
@@ -240,7 +240,7 @@ impl StreamGroup {
             last_awaited: Seq::ZERO,
             json: Vec::new(),
             restoring: false,
-            logs_all_consumers: false,
+            interest_proposals: 0,
             readers: readers::PendingReaders::default(),
             replica: None,
         }

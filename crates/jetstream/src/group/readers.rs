@@ -2,7 +2,8 @@
 //! for watchers, key listings and object reads, and recreate one that is lost.
 //!
 //! The leader creates and deletes a reader at once, and logs that afterwards, so that the next leader continues it.
-//! One batch of creations is in flight at a time, and a reader that ends before its turn never reaches the log.
+//! A batch of creations waits for the previous one, unless another command is proposed. A reader that ends before its
+//! batch never reaches the log.
 //!
 //! If the leader fails before the commit, a new reader is lost, and a deleted one returns until it has been inactive
 //! for its threshold. The next leader may reuse the id of a lost reader, so no other server must learn of that id
@@ -63,7 +64,7 @@ impl StreamGroup {
     pub fn is_reader(&self, config: &ConsumerConfig) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.leads)
             && self.stream.config.retention == Retention::Limits
-            && !self.logs_all_consumers
+            && self.interest_proposals == 0
             && config.mem_storage
             && config.durable_name.is_empty()
             && config.num_replicas <= 1

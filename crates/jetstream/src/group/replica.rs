@@ -109,6 +109,7 @@ impl StreamGroup {
         self.consumers.refilter_last_lists(store);
         // Open proposals of the previous leader will never be applied.
         self.stream.expiring = false;
+        self.interest_proposals = 0;
         self.stream.rewind();
         self.deferred_release = Some(super::apply::Release::All);
         self.restored(now);

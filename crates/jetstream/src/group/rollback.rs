@@ -73,6 +73,7 @@ impl StreamGroup {
                 self.refusal.get_or_insert_with(|| why.to_owned());
             }
             EntryBody::Command(bytes) => match Command::decode(bytes) {
+                Some(Command::Config(config)) => self.end_config_change(&config),
                 // The expiry stays due.
                 Some(Command::Expire { .. }) => self.stream.expiring = false,
                 // Later decisions rely on the skipped sequences.

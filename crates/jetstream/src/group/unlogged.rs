@@ -12,7 +12,7 @@
 //! Replicas log all consumers, since the next leader continues them. They only [defer](super::readers) that for
 //! readers.
 
-use natterjack_jsapi::stream::Retention;
+use natterjack_jsapi::stream::{Retention, StreamConfig};
 
 use super::log::reset_of;
 use super::{Outcome, StreamGroup};
@@ -57,16 +57,25 @@ impl StreamGroup {
 
     fn may_add_unlogged(&self) -> bool {
         self.stream.config.retention != Retention::Interest
-            && !self.logs_all_consumers
+            && self.interest_proposals == 0
             && self.awaited_message().is_none()
             && self.awaited_removal().is_none()
     }
 
-    /// Proposes the unlogged consumers, and logs all consumers from now on.
-    pub(super) fn log_all_consumers(&mut self) {
-        self.logs_all_consumers = true;
-        for id in self.consumers.memory_consumers() {
-            self.log_consumer(id);
+    /// Proposes the unlogged consumers ahead of `config`, if it has interest retention.
+    pub(super) fn begin_config_change(&mut self, config: &StreamConfig) {
+        if config.retention == Retention::Interest {
+            self.interest_proposals += 1;
+            for id in self.consumers.memory_consumers() {
+                self.log_consumer(id);
+            }
+        }
+    }
+
+    /// Records that `config` was committed or rejected. Followers and replays have not proposed it.
+    pub(super) fn end_config_change(&mut self, config: &StreamConfig) {
+        if config.retention == Retention::Interest {
+            self.interest_proposals = self.interest_proposals.saturating_sub(1);
         }
     }
 

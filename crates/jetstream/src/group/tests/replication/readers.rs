@@ -109,6 +109,18 @@ fn the_next_leader_continues_a_reader() {
 }
 
 #[test]
+fn a_reader_moves_only_once_it_is_committed() {
+    let mut pair = with_messages(0);
+    let id = start(&mut pair, "r");
+    pair.hand_over("r", 1);
+    assert_eq!(pair.leader().group.consumers().served_by(id), None);
+    drain(&mut pair);
+    pair.hand_over("r", 1);
+    assert_eq!(pair.leader().group.consumers().served_by(id), Some(2));
+    pair.end();
+}
+
+#[test]
 fn readers_on_a_stalled_disk_queue_no_entries() {
     let mut pair = with_messages(1);
     for _ in 0..100 {
@@ -187,6 +199,34 @@ fn a_change_to_interest_retention_keeps_the_messages_of_a_new_reader() {
     pair.swap_leader(0);
     pair.settle();
     assert_eq!(next(&mut pair, id).unwrap(), "1");
+    pair.end();
+}
+
+#[test]
+fn readers_return_when_interest_retention_has_ended() {
+    let propose = |pair: &mut ReplicaPair, retention| {
+        let group = &mut pair.leader().group;
+        let mut stream = group.stream().config().clone();
+        stream.retention = retention;
+        group.propose(Command::Config(Box::new(stream)), None);
+        pair.pump();
+    };
+    let allows_readers = |pair: &mut ReplicaPair| pair.leader().group.is_reader(&config("r"));
+    let mut pair = with_messages(0);
+    propose(&mut pair, Retention::Interest);
+    propose(&mut pair, Retention::Limits);
+    assert!(!allows_readers(&mut pair));
+    pair.settle();
+    assert!(allows_readers(&mut pair), "after a change back");
+
+    propose(&mut pair, Retention::Interest);
+    pair.reject_one();
+    assert!(allows_readers(&mut pair), "after a rejection");
+
+    propose(&mut pair, Retention::Interest);
+    pair.swap_leader(0);
+    pair.swap_leader(0);
+    assert!(allows_readers(&mut pair), "after a lost proposal");
     pair.end();
 }
 

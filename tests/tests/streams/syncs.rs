@@ -171,7 +171,10 @@ async fn create_consumers_at_once(stream: Value, configs: &[Value]) -> Outcome<(
 }
 
 fn workers(count: usize) -> Vec<Value> {
-    (0..count).map(|n| json!({"name": format!("c{n}"), "ack_policy": "explicit", "inactive_threshold": LIMIT.as_nanos()})).collect()
+    let threshold = LIMIT.as_nanos();
+    (0..count)
+        .map(|n| json!({"name": format!("c{n}"), "ack_policy": "explicit", "inactive_threshold": threshold}))
+        .collect()
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! 1. Every server of a cluster receives the request. The API task of the stream's leader accepts it.
 //! 2. That task passes it to the stream's task.
-//! 3. It is parsed, and waits for the creations that could affect it. A reader first waits for a lease.
+//! 3. It is parsed, and waits for the creations that could affect it. A reader, which is a client's ordered consumer
+//!    in a cluster, first waits for the leader's lease.
 //! 4. It is validated.
 //! 5. The consumer is proposed to the stream's log, unless it is unlogged or a reader. The meta group has no part in
 //!    this.
@@ -146,7 +147,7 @@ pub(crate) struct ParsedCreation {
 }
 
 impl ParsedCreation {
-    /// Whether the request need not wait for the consumers that `in_flight` names.
+    /// Whether the request can run concurrently with those for the consumers named in `in_flight`.
     pub(crate) fn is_independent(&self, group: &mut StreamGroup, in_flight: &[String]) -> bool {
         let config = &self.params.config;
         let limits = self.creation.api.account.consumer_limits(group, config);

@@ -175,8 +175,8 @@ impl StreamGroup {
         Ok(Admitted::Proposed(self.prepare_consumer(named, config, now)))
     }
 
-    /// Whether [`Self::admit_consumer`] decides the same about `config`, whatever becomes of the creations or updates of
-    /// the consumers that `in_flight` names.
+    /// Whether no creation or update in flight can affect [`Self::admit_consumer`] for `config`. `in_flight` has the
+    /// names of their consumers.
     #[doc(hidden)]
     #[must_use]
     pub fn is_independent(&self, config: &ConsumerConfig, limits: &Limits, in_flight: &[String]) -> bool {

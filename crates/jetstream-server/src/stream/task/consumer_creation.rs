@@ -32,7 +32,7 @@ pub(crate) enum Creation {
 }
 
 impl Creation {
-    /// Starts after the queued creations, once it depends on none in flight.
+    /// Starts the creation, or queues it if others are waiting or it depends on one in flight.
     pub(crate) fn enqueue(self, task: &mut StreamTask) {
         let queue = &mut task.creations;
         if queue.waiting.is_empty() && self.may_start(&mut task.cx.group, &queue.in_flight) {

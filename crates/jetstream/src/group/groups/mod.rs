@@ -33,7 +33,7 @@ pub use lifecycle::GroupServers;
 
 use super::StreamGroup;
 use crate::clock::Now;
-use crate::consumer::{ConsumerGroup, GroupState, INITIAL_LOG_ID, LEADERSHIP_CHANGE};
+use crate::consumer::{CONSUMER_DELETED, ConsumerGroup, GroupState, INITIAL_LOG_ID, LEADERSHIP_CHANGE};
 use crate::effect::Effects;
 
 /// Identifies a consumer's group.
@@ -440,7 +440,7 @@ impl StreamGroup {
                 replica.groups.members.remove(&id);
                 // The stream's leader deletes its consumers itself.
                 if !leads {
-                    self.consumers.stop_serving(id, "409 Consumer Deleted", fx);
+                    self.consumers.stop_serving(id, CONSUMER_DELETED, fx);
                 }
             }
         }

@@ -93,7 +93,7 @@ impl Tree {
             Op::Write { inode, at, data } => self.write(*inode, *at, data),
             Op::Grow { inode, len } => self.write(*inode, *len, &[]),
             Op::Shrink { inode, len } => {
-                self.files[*inode].truncate(usize::try_from(*len).unwrap_or(usize::MAX))
+                self.files[*inode].truncate(usize::try_from(*len).unwrap_or(usize::MAX));
             }
             Op::Folder { path } => {
                 self.folders.insert(path.clone());

@@ -197,7 +197,7 @@ impl Blocks {
         self.state.lock().table.retain(|e| e.start < len);
     }
 
-    /// Cuts the trailing blocks with records from offset `len` on off the file. No job may be using it.
+    /// Truncates the file after the last block that has records before offset `len`. No job may be using the file.
     pub(crate) fn trim(&self, disk: &dyn Disk, len: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let found = find(&state.map.bytes());
@@ -206,11 +206,8 @@ impl Blocks {
             return Ok(());
         };
         let file = disk.open_existing(&self.path)?;
-        let map = self.pool.content(
-            &self.path,
-            file.as_ref(),
-            usize::try_from(end).map_err(io::Error::other)?,
-        )?;
+        let file_len = usize::try_from(end).map_err(io::Error::other)?;
+        let map = self.pool.content(&self.path, file.as_ref(), file_len)?;
         file.shrink(end)?;
         (state.map, state.end) = (map, end);
         state.old.retain(|(at, _)| *at < end);

@@ -126,7 +126,7 @@ pub(crate) struct NewRecords {
     pub(crate) source: Option<Arc<LinkableFile>>,
 }
 
-/// Appends records to a segment. Its file doubles as it grows, up to `cap` bytes.
+/// Appends records to a segment. While there is plenty of space, its file doubles as it grows, up to `cap` bytes.
 pub(crate) fn append(
     target: &Target,
     file: Option<Arc<dyn DiskFile>>,

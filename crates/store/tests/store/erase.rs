@@ -194,6 +194,17 @@ fn ways() -> Vec<Way> {
             vec![3, 50, 97],
         ),
         (
+            "in a segment before and after a replay",
+            |w| {
+                w.append(2);
+                w.checkpoint();
+                w.append(3);
+                w.upkeep();
+                w.restart();
+            },
+            vec![3, 5],
+        ),
+        (
             "in a segment that is rewritten",
             |w| {
                 w.append(60);

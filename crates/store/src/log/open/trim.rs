@@ -1,9 +1,9 @@
 //! Cuts the records that were written after the checkpoint off its unsealed segment. The replay writes them to a new
-//! segment, and on a full disk it needs their space for that.
+//! segment, and on a full disk it needs their space for that. A secure erase would also miss the old copies.
 
 use std::io;
 
-use crate::disk::DIRECT_BYTES;
+use crate::disk::{DiskFile, ZEROS};
 use crate::log::StreamLog;
 use crate::log::checkpoint::Checkpoint;
 use crate::segment::MAGIC;
@@ -27,16 +27,20 @@ impl StreamLog {
                 blocks.trim(disk, entry.len)
             };
         }
-        // Any other file may be linked to the journal.
-        if segment
-            .data
-            .plain()
-            .is_some_and(|content| content.starts_with(&MAGIC))
-        {
+        // A file without this magic may be linked to the journal.
+        if segment.data.plain().unwrap_or_default().starts_with(&MAGIC) {
             let [path, _] = segment.paths(&self.dir);
-            let len = entry.len.next_multiple_of(DIRECT_BYTES as u64);
-            disk.open_existing(&path)?.shrink(len)?;
+            trim_plain(disk.open_existing(&path)?.as_ref(), entry.len)?;
         }
         Ok(())
     }
+}
+
+/// Truncates `file` to `len` bytes, unless less than a page of zeros follows. That spares a write for each small stream.
+fn trim_plain(file: &dyn DiskFile, len: u64) -> io::Result<()> {
+    let mut rest = ZEROS;
+    if file.read_at(&mut rest, len)? < rest.len() && rest == ZEROS {
+        return Ok(());
+    }
+    file.shrink(len)
 }

@@ -270,7 +270,7 @@ impl Consumers {
         self.load(created, store, now);
     }
 
-    /// Adds a consumer whose id may be old.
+    /// Adds a consumer without advancing the next id, since its id may predate a wraparound.
     fn load(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
         let mut bytes = created.state.as_slice();
         let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));

@@ -183,7 +183,7 @@ pub struct StreamGroup {
     last_awaited: Seq,
     json: Vec<u8>,
     restoring: bool,
-    /// Number of proposed configurations with interest retention. No consumer may be unlogged while there is one.
+    /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
     interest_proposals: usize,
     readers: readers::PendingReaders,
     /// Replication state, if the stream has other replicas.

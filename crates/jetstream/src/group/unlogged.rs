@@ -62,7 +62,7 @@ impl StreamGroup {
             && self.awaited_removal().is_none()
     }
 
-    /// Proposes the unlogged consumers ahead of `config`, if it has interest retention.
+    /// If `config` has interest retention, first proposes the consumers that are not in the log yet.
     pub(super) fn begin_config_change(&mut self, config: &StreamConfig) {
         if config.retention == Retention::Interest {
             self.interest_proposals += 1;

@@ -23,8 +23,8 @@ use crate::segment::deleted::SlotSet;
 
 /// Minimum size of a segment file, bytes.
 const GROW_BYTES_MIN: u64 = 4 * 1024;
-/// Free space below which a segment allocates only what it writes, bytes. It exceeds the journal's usual size, since
-/// the space for copying all of that to segments must stay free.
+/// Free space below which segments are not preallocated, bytes. It exceeds the journal's usual size, so that
+/// preallocation leaves room to copy all messages in the journal to segments.
 const PREALLOCATION_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 /// Maximum resident bytes of a segment while its index is built.
 const RESIDENT_BYTES_MAX: usize = 1024 * 1024;

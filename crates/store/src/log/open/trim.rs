@@ -1,5 +1,5 @@
-//! Cuts the records that were written after the checkpoint off its unsealed segment. The replay writes them to a new
-//! segment, and on a full disk it needs their space for that. A secure erase would also miss the old copies.
+//! Truncates the unsealed segment to its checkpointed length at start-up. The replay writes later records to a new
+//! segment. Their old copies would take the space that it needs on a full disk, and a secure erase would miss them.
 
 use std::io;
 

@@ -31,7 +31,7 @@ use crate::worker::Outcome;
 /// The first segment is not rewritten while its deleted bytes are less than the stream's size divided by this.
 const FIRST_SEGMENT_DIVISOR: u64 = 4;
 
-/// Space that a rewrite leaves for its index and the checkpoint, bytes. Small rewrites leave their own size.
+/// Maximum extra free space that a rewrite requires for its index and the next checkpoint, bytes.
 const MARGIN_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A segment that is being rewritten.
@@ -118,7 +118,7 @@ impl StreamLog {
         let new = rewritten(old);
         let target = self.target(new);
         let memory = self.storage == Storage::Memory;
-        // The old file is freed by a checkpoint, which must write the tail first.
+        // Only a checkpoint frees the old file, and it first writes the buffered messages, so they need space too.
         let space = segment.live_bytes + self.undrained.bytes() + segment.live_bytes.min(MARGIN_BYTES_MAX);
         let outcome = self.worker.submit(move || {
             if memory {

@@ -1,5 +1,5 @@
-//! A kill on a full disk. Only a checkpoint frees deleted messages, and it needs all replayed messages in segments, so
-//! the replay must fit on the disk.
+//! Crash recovery on a full disk. The replayed messages must fit in segments. Otherwise no checkpoint succeeds, and
+//! deleted messages are never freed.
 
 #![expect(clippy::unwrap_used, reason = "a test ends at the first unexpected result")]
 
@@ -18,7 +18,7 @@ use crate::commit::{batch_of, commit_with};
 
 const ROOT: &str = "/s";
 const KIB: u64 = 1024;
-/// Size of a message, bytes. Four of them in one entry make the next journal file linkable.
+/// Size of a message, bytes. With four per entry, journal files are hard-linked as segments instead of copied.
 const MESSAGE_BYTES: usize = 1024;
 const JOURNAL_FILE_BYTES: u64 = 512 * KIB;
 
@@ -34,7 +34,7 @@ const PLAIN: Load = Load {
     encryption: None,
 };
 
-/// Streams and their owners, on a store without threads.
+/// Streams and their logs, on a store without background threads.
 struct World {
     store: Store,
     streams: Vec<(Log, Box<dyn MsgStore>)>,

@@ -6,7 +6,7 @@ pub(super) mod verify;
 
 use super::{CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::ids::LogIndex;
-use crate::traits::Upkeep;
+use crate::traits::{MsgStore, Upkeep};
 
 /// Placeholder for the time of a change, until upkeep records it.
 const TIME_UNKNOWN: i64 = 0;
@@ -41,7 +41,7 @@ impl StreamLog {
             self.index_one();
         }
         // While space is short, only a checkpoint allows files to be removed.
-        let stuck = self.context.journal.is_low() && !self.jobs.garbage.is_empty();
+        let stuck = self.context.journal.is_low() && self.has_obsolete_files();
         let pinned = self.storage == Storage::File
             && self.context.journal.is_pinning(self.group)
             && now_ns >= self.jobs.pinned_retry_ns;
@@ -66,7 +66,7 @@ impl StreamLog {
     /// Whether to leave the reserve of a full disk to other streams, because a checkpoint of this stream would use more
     /// space than it frees. The journal has the tail as well.
     pub(super) fn must_defer_writes(&self) -> bool {
-        let frees_space = self.jobs.removed || !self.jobs.garbage.is_empty();
+        let frees_space = self.jobs.removed || self.has_obsolete_files();
         !frees_space && self.undrained.bytes() >= DRAIN_BYTES && self.context.journal.is_out_of_space()
     }
 

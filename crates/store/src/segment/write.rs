@@ -93,6 +93,11 @@ impl Target {
         Ok(self.content(file, len)?.into())
     }
 
+    /// Whether the disk is known to have fewer than `bytes` free.
+    pub(crate) fn lacks_space(&self, bytes: u64) -> bool {
+        self.disk.free_bytes(&self.dir).is_some_and(|free| free < bytes)
+    }
+
     pub(crate) fn data_path(&self) -> PathBuf {
         self.dir.join(data_name(self.id))
     }
@@ -168,8 +173,7 @@ pub(crate) fn append(
     if file.len()? < end {
         // Doubling keeps the number of mappings small; the cap avoids a mostly empty file at the end.
         let doubled = end.next_power_of_two().max(GROW_BYTES_MIN);
-        let free = target.disk.free_bytes(&target.dir);
-        let is_low = free.is_some_and(|free| free < PREALLOCATION_FREE_BYTES_MIN);
+        let is_low = target.lacks_space(PREALLOCATION_FREE_BYTES_MIN);
         let wanted = if is_low { end } else { doubled.min(cap).max(end) };
         match file.reserve(wanted) {
             // Free space may be unknown, or limited by a quota.

@@ -24,7 +24,7 @@ use crate::log::drain::RETRY_NS;
 use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::record::RecordView;
 use crate::segment::data::Data;
-use crate::segment::write::{self, Sealed, Target};
+use crate::segment::write::{self, Sealed};
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
 use crate::worker::Outcome;
 
@@ -123,8 +123,9 @@ impl StreamLog {
         let outcome = self.worker.submit(move || {
             if memory {
                 rewrite_memory(&data, &offsets, &deleted, new.base)
+            } else if target.lacks_space(space) {
+                Err(io::ErrorKind::StorageFull.into())
             } else {
-                require_space(&target, space)?;
                 write::rewrite(&target, &data, &offsets, &deleted).inspect_err(|_| {
                     // The partial file may have filled the disk. If this fails, it is removed at the next open.
                     let _ignored = target.disk.remove(&target.data_path());
@@ -198,14 +199,6 @@ impl StreamLog {
         self.bytes_since_checkpoint += segment.live_bytes;
         self.mark_dirty();
         self.drop_empty_segments();
-    }
-}
-
-/// Fails if the disk of `target` has fewer than `bytes` free.
-fn require_space(target: &Target, bytes: u64) -> io::Result<()> {
-    match target.disk.free_bytes(&target.dir) {
-        Some(free) if free < bytes => Err(io::ErrorKind::StorageFull.into()),
-        _ => Ok(()),
     }
 }
 

@@ -192,7 +192,9 @@ where
                 let lazy_delay = self.lazy_delay(&request);
                 let is_lazy = lazy_delay.is_some();
                 let delay = if request.entries.is_empty() {
+                    // openraft repeats the request for purged entries, which would restart its delay forever.
                     self.commit_update_delay()
+                        .filter(|_| !self.connection.is_purged(request.prev_log_id))
                 } else {
                     lazy_delay
                 };
@@ -514,8 +516,14 @@ mod tests {
         let mut network = network(received_tx, replies_rx, &Arc::default());
         network.purged = Arc::new(9.into());
         let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
-        let appends = AppendPipeline::new(connection, stream::iter([request(3, 3, 1)]));
-        let (response, rest) = appends.next_response().await.unwrap();
+        let repeated = stream::repeat(()).then(async |()| {
+            // openraft repeats the empty request, possibly faster than a commit update's delay.
+            tokio::time::sleep(COMMIT_UPDATE_DELAY / 2).await;
+            request(3, 3, 1)
+        });
+        let appends = AppendPipeline::new(connection, repeated.boxed());
+        let response = timeout(Duration::from_secs(1), appends.next_response()).await;
+        let (response, rest) = response.unwrap().unwrap();
         assert!(response.is_err() && rest.is_none() && received.try_recv().is_err());
     }
 

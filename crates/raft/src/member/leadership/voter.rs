@@ -121,13 +121,21 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         let last_id = last_id.or(request.prev_log_id);
         let last = last_id.map_or(LogIndex(0), |id| Position::from_raft(id).index);
         let (is_current, now) = (leader.term >= self.term(), self.voting.now());
-        let generation = {
+        let (generation, is_syncing_vote) = {
             let mut voting = self.voting.lock();
             if is_current {
                 voting.renew_lease(now);
             }
-            voting.generation()
+            (voting.generation(), voting.is_syncing())
         };
+        // openraft is blocked while a vote waits for space. The leader must still learn that entries are missing, or it
+        // never offers the snapshot that frees the space.
+        if is_current && is_syncing_vote && self.recovery.storage.is_full() {
+            let prev = request.prev_log_id.map(|id| Position::from_raft(id).index);
+            if prev > self.last().map(|at| at.index) {
+                return Ok(Reply::Conflict(true));
+            }
+        }
         let response = match self.tail.offer(request, may_defer, now, |batch| self.pass(batch)) {
             Offer::Stored(durable) => {
                 let stored = durable.await.map_err(io::Error::other).flatten();

@@ -89,6 +89,10 @@ impl Voting {
         }
     }
 
+    pub(super) const fn is_syncing(&self) -> bool {
+        self.syncing_since.is_some()
+    }
+
     pub(crate) const fn begin_sync(&mut self, now: Duration) {
         self.begin_vote();
         self.syncing_since = Some(now);

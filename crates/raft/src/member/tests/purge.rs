@@ -37,3 +37,36 @@ fn a_full_disk_is_purged_while_a_vote_waits_and_the_absent_member_then_needs_a_s
         });
     }
 }
+
+#[test]
+fn a_new_leader_sends_a_snapshot_to_a_member_whose_vote_waits_for_space() {
+    for seed in 0..4 {
+        SimRuntime::with_seed(seed).block_on(async move {
+            let world = World::<Recorder>::bootstrap(&ALL).await;
+            world.await_agreement().await;
+            let leader = world.leader().await;
+            let full = leader % 3 + 1;
+            world.isolate(full);
+            world.publish_until_committed(b"missed").await;
+            let missed = world.publish_until_committed(b"missed too").await;
+            let member = world.member(leader).unwrap();
+            let is_applied = || member.applied_state().at.is_some_and(|at| at.index == missed);
+            world.until("the entry is applied", is_applied).await;
+            let checkpoint = member.applied_state();
+
+            world.power_cut(leader).await;
+            world.start(leader).await;
+            world.publish_until_committed(b"new term").await;
+            world
+                .member(world.leader().await)
+                .unwrap()
+                .force_purge(checkpoint);
+            world.disk(full).set_full(true);
+            let lagging = world.member(full).unwrap();
+            world.heal();
+            world
+                .until("a snapshot is required", || lagging.needs_snapshot().is_some())
+                .await;
+        });
+    }
+}

@@ -219,13 +219,18 @@ pub trait MsgStore: Send + Debug {
     fn is_far_ahead(&self, _applied: LogIndex) -> bool {
         true
     }
-    /// Whether messages arrive faster than they are copied to segments: the owner should pause, and run upkeep
-    /// meanwhile. False while copying fails, since the journal has everything.
+    /// Whether messages arrive faster than they are copied to segments, or than checkpoints free a nearly full disk: the
+    /// owner should pause, and run upkeep meanwhile. False while copying fails, since the journal has everything.
     fn is_behind(&self) -> bool;
     /// Size of the messages that stay in memory because copying to segments fails, bytes. Zero on a full disk, where the
     /// journal refuses further messages.
     fn stuck_bytes(&self) -> u64 {
         0
+    }
+    /// Whether the last attempt to copy messages to a segment has failed, so that further ones would stay in memory.
+    #[doc(hidden)]
+    fn has_failed_write(&self) -> bool {
+        false
     }
     /// Whether a checkpoint would free files, even without new entries.
     #[doc(hidden)]

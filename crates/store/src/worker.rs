@@ -24,6 +24,13 @@ impl<T> Outcome<T> {
     }
 }
 
+impl<T, E> Outcome<Result<T, E>> {
+    /// Whether the job has ended with an error.
+    pub(crate) fn is_err(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(Result::is_err)
+    }
+}
+
 /// Notifies a stream's owner when a job of the stream has ended.
 #[derive(Clone, Default)]
 struct Notifier(Arc<OnceLock<Wake>>);

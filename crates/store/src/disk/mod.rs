@@ -234,6 +234,11 @@ pub(crate) fn write_behind(file: &dyn DiskFile, slices: &mut [IoSlice<'_>], at: 
     Ok(())
 }
 
+/// Whether the disk of `dir` is known to have fewer than `bytes` free.
+pub(crate) fn lacks_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> bool {
+    disk.free_bytes(dir).is_some_and(|free| free < bytes)
+}
+
 /// Whether `error` means a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(

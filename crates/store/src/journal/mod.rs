@@ -183,6 +183,8 @@ pub(crate) struct Shared {
     out_of_space: AtomicBool,
     /// Whether free space barely exceeds what segments will need.
     low: AtomicBool,
+    /// Free bytes beyond those needs below which space is low.
+    low_bytes: u64,
     /// Total bytes of all streams' messages that are not in a segment yet.
     undrained: Arc<AtomicU64>,
     /// Last durable LSN.
@@ -293,6 +295,7 @@ impl Journal {
             full: AtomicBool::new(false),
             out_of_space: AtomicBool::new(false),
             low: AtomicBool::new(false),
+            low_bytes: settings.reserve_bytes.saturating_mul(space::LOW_RESERVES),
             undrained: Arc::default(),
             synced: AtomicU64::new(start.next_lsn.saturating_sub(1)),
             writing_since: Mutex::default(),
@@ -486,6 +489,16 @@ impl Journal {
     /// Whether space is so low that it should be freed at once.
     pub(crate) fn is_low(&self) -> bool {
         self.is_full() || self.shared.low.load(Ordering::Relaxed)
+    }
+
+    /// Free bytes below which space is low.
+    pub(crate) fn low_space_bytes(&self) -> u64 {
+        self.shared.low_bytes
+    }
+
+    /// Bytes that the segments of all streams still need.
+    pub(crate) fn undrained_bytes(&self) -> u64 {
+        self.shared.undrained.load(Ordering::Relaxed)
     }
 
     /// Returns a counter for a stream's bytes that are not in segments yet.

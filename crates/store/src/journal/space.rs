@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::writer::Writer;
+use super::commit::round::is_command;
+use super::writer::{Entry, Writer};
 use crate::disk::Disk;
 
 /// Free space is queried again after one part in this many of it has been written.
@@ -13,7 +14,7 @@ const REFRESH_DIVISOR: u64 = 16;
 /// The reserve's size divided by this stays free beyond the needs of segments, for indexes and messages in flight.
 const MARGIN_DIVISOR: u64 = 4;
 /// Space is low when less than this multiple of the reserve is free beyond those needs.
-const LOW_RESERVES: u64 = 8;
+pub(super) const LOW_RESERVES: u64 = 8;
 
 /// Bytes of a stream's messages that may still be copied to a segment. They count towards the total of all streams.
 #[derive(Debug, Default)]
@@ -92,7 +93,7 @@ impl FreeSpace {
 
 impl Writer {
     /// Whether the reserve is allocated. While it is not, freed files are removed instead of kept for recycling.
-    pub(super) fn has_reserve(&mut self) -> bool {
+    fn has_reserve(&mut self) -> bool {
         if self.reserve.is_released() {
             self.files.drop_spares();
             // Segments come first: the reserve was released for them.
@@ -107,11 +108,11 @@ impl Writer {
 
     /// Whether there is space for `bytes` more and for all messages that are not in segments yet. More is required
     /// after a refusal, so that the journal does not flap between accepting and refusing.
-    pub(super) fn has_room(&mut self, bytes: u64) -> bool {
+    fn has_room(&mut self, bytes: u64) -> bool {
         let margin = self.settings.reserve_bytes / MARGIN_DIVISOR;
         let hysteresis = u64::from(self.shared.full.load(Ordering::Relaxed)) * margin;
         let wanted = self.shared.undrained.load(Ordering::Relaxed) + bytes + margin + hysteresis;
-        let low = wanted + LOW_RESERVES * self.settings.reserve_bytes;
+        let low = wanted.saturating_add(self.shared.low_bytes);
         let mut free = self.free_space.free(low);
         if free < wanted {
             self.files.drop_next();
@@ -120,6 +121,21 @@ impl Writer {
         }
         self.shared.low.store(free < low, Ordering::Relaxed);
         free >= wanted
+    }
+
+    /// Whether the round `frames` may take `bytes` more. Commands always may. Replicated messages may use the reserve, since
+    /// a purge can be behind them in their log, but not the space of segments: no checkpoint could free anything then.
+    pub(super) fn admits(&mut self, frames: &[Entry], bytes: u64) -> bool {
+        if frames.iter().all(|f| is_command(&f.body)) {
+            return true;
+        }
+        if !self.may_use_command_space {
+            return self.has_reserve() && self.has_room(bytes);
+        }
+        let reserve = self.settings.reserve_bytes;
+        let held = if self.reserve.is_released() { 0 } else { reserve };
+        let wanted = self.shared.undrained.load(Ordering::Relaxed) + bytes + reserve / MARGIN_DIVISOR;
+        self.free_space.free(u64::MAX).saturating_add(held) >= wanted
     }
 
     /// Clears the disk-full state if there is plenty of space. Writing a message clears it too, but none may arrive

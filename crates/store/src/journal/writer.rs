@@ -93,7 +93,7 @@ pub(super) struct Writer {
     /// Whether the file header must announce entries of replicas, which earlier versions take for damage.
     needs_replica_header: bool,
     /// Whether writes may use the space for commands.
-    may_use_command_space: bool,
+    pub(super) may_use_command_space: bool,
 }
 
 impl Writer {
@@ -213,8 +213,7 @@ impl Writer {
             .sum();
         let commands = self.may_use_command_space || frames.iter().all(|f| is_command(&f.body));
         self.needs_replica_header = frames.iter().any(|f| f.replica.is_some());
-        let may_write = commands || self.has_reserve() && self.has_room(total as u64);
-        if !may_write {
+        if !self.admits(frames, total as u64) {
             return Err(self.refuse());
         }
         // Do this before starting another file, since the LSNs of refused frames are reused.
@@ -369,7 +368,7 @@ impl Writer {
         }
         let wanted = (current.at + bytes + spare).next_multiple_of(step);
         let more = wanted - current.reserved;
-        if !commands && !self.has_room(more + bytes) {
+        if !self.admits(frames, more + bytes) {
             return Err(self.refuse());
         }
         let Some(current) = &mut self.current else {

@@ -34,6 +34,9 @@ impl StreamLog {
         if is_all && self.storage == Storage::File && !self.compress {
             self.intact_batches.push(batch, &self.tail);
         }
+        if let Some(log) = &self.member {
+            log.applied(entry.index);
+        }
         self.spill_subjects();
         self.drain_if_large();
         self.dirty_since_ns.get_or_insert(self.last_append_ns);

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use super::drain::RETRY_NS;
 use super::drain::link::scrub_before_release;
 use super::open::rebuild::SavedIndexes;
+use super::upkeep::reclaim::Reclaim;
 use super::upkeep::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
 use crate::codec::{Decoder, Encoder};
@@ -346,6 +347,7 @@ impl StreamLog {
                 self.checkpointed = applied;
                 self.jobs.links.on_checkpoint_durable();
                 self.jobs.truncations -= self.jobs.truncations_at_checkpoint;
+                self.jobs.reclaim = Reclaim::default();
                 if self.member.is_some() {
                     // A replica purges its log once the other replicas have the entries, so more checkpoints would not
                     // unpin the journal.

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::checkpoint::{Erase, sync_segment};
+use super::upkeep::reclaim::Reclaim;
 use super::upkeep::rewrite::RewriteJob;
 use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
 use crate::disk::is_full;
@@ -47,6 +48,12 @@ pub(super) struct DrainJob {
     pub(super) retry_ns: i64,
 }
 
+impl DrainJob {
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.load(Ordering::Relaxed)
+    }
+}
+
 /// Background work in progress.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -70,6 +77,7 @@ pub(super) struct Jobs {
     /// Files to remove once the next checkpoint, which no longer refers to them, is durable.
     pub(super) garbage: Vec<PathBuf>,
     pub(super) garbage_at_checkpoint: usize,
+    pub(super) reclaim: Reclaim,
     /// Whether messages were removed since the last checkpoint began.
     pub(super) removed: bool,
     /// The value of `removed` when the current checkpoint began.
@@ -370,7 +378,7 @@ impl StreamLog {
                 .segments
                 .iter()
                 .any(|s| s.base == first.segment.base && s.live() == 0);
-            if first.outcome.is_some() || !first.failed.load(Ordering::Relaxed) || !dead {
+            if first.outcome.is_some() || !first.has_failed() || !dead {
                 return;
             }
             self.jobs.unwritten.fetch_sub(1, Ordering::Relaxed);
@@ -420,13 +428,7 @@ impl StreamLog {
     /// Whether the worker is copying the tail and the last attempt did not fail.
     pub(super) fn is_draining(&self) -> bool {
         let first = self.jobs.draining.front();
-        first.is_some_and(|job| job.outcome.is_some() && !job.failed.load(Ordering::Relaxed))
-    }
-
-    /// Whether the last attempt to copy the front of the tail has failed.
-    pub(super) fn has_failed_copy(&self) -> bool {
-        let first = self.jobs.draining.front();
-        first.is_some_and(|job| job.failed.load(Ordering::Relaxed))
+        first.is_some_and(|job| job.outcome.is_some() && !job.has_failed())
     }
 
     /// Installs finished segment writes, and retries failed ones.
@@ -452,6 +454,9 @@ impl StreamLog {
                         break;
                     };
                     self.install(&job, appended);
+                    if job.retry_ns > 0 {
+                        self.retry_failed_writes();
+                    }
                 }
                 Some(Err(error)) => {
                     if is_full(&error) {
@@ -467,6 +472,17 @@ impl StreamLog {
                 }
             }
         }
+    }
+
+    /// Resubmits all failed writes, after the retry of an earlier one has succeeded.
+    fn retry_failed_writes(&mut self) {
+        let mut jobs = std::mem::take(&mut self.jobs.draining);
+        for job in &mut jobs {
+            if job.outcome.as_ref().is_some_and(Outcome::is_err) {
+                self.submit_drain(job);
+            }
+        }
+        self.jobs.draining = jobs;
     }
 
     fn install(&mut self, job: &DrainJob, appended: Appended) {

@@ -364,7 +364,9 @@ impl MsgStore for StreamLog {
         } else {
             TAIL_BYTES_MAX
         };
-        bytes > max_bytes && self.is_draining() || self.is_spilling()
+        // Otherwise a stream that fits on its disk could fill it faster than checkpoints free it.
+        let awaits_space = self.jobs.checkpoint.is_some() && self.outgrows_low_space();
+        bytes > max_bytes && self.is_draining() || self.is_spilling() || awaits_space
     }
 
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes) {
@@ -376,8 +378,13 @@ impl MsgStore for StreamLog {
     }
 
     fn stuck_bytes(&self) -> u64 {
-        let is_stuck = self.has_failed_copy() && !self.context.journal.is_out_of_space();
+        let is_stuck = self.has_failed_write() && !self.context.journal.is_out_of_space();
         if is_stuck { self.undrained.bytes() } else { 0 }
+    }
+
+    fn has_failed_write(&self) -> bool {
+        let first = self.jobs.draining.front();
+        first.is_some_and(drain::DrainJob::has_failed)
     }
 
     fn is_verified(&self) -> bool {

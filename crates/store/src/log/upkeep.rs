@@ -1,5 +1,6 @@
 //! Schedules a stream's background work. Idle streams cost nothing.
 
+pub(super) mod reclaim;
 mod reindex;
 pub(super) mod rewrite;
 pub(super) mod verify;
@@ -14,6 +15,8 @@ const TIME_UNKNOWN: i64 = 0;
 const REPLAY_ENTRIES: u64 = 1024;
 /// Size of the entries that a start replays in negligible time, bytes.
 const REPLAY_BYTES: u64 = 256 * 1024;
+/// Bytes written between checkpoints while space is low.
+const LOW_SPACE_CHECKPOINT_BYTES: u64 = 4 * DRAIN_BYTES;
 
 impl StreamLog {
     pub(super) fn run_upkeep(&mut self, now_ns: i64) -> Upkeep {
@@ -21,6 +24,7 @@ impl StreamLog {
             self.dirty_since_ns = Some(now_ns);
         }
         self.collect(now_ns);
+        self.reclaim_for_snapshot(now_ns);
         self.read_cache.expire(now_ns);
         // Verify before draining more. Otherwise, under constant traffic, the growing segment would never be checked.
         self.verify_some(now_ns);
@@ -42,13 +46,14 @@ impl StreamLog {
         }
         // While space is short, only a checkpoint allows files to be removed.
         let stuck = self.context.journal.is_low() && self.has_obsolete_files();
+        let is_urgent = self.context.journal.is_full() && self.bytes_since_checkpoint > 0;
         let pinned = self.storage == Storage::File
             && self.context.journal.is_pinning(self.group)
-            && now_ns >= self.jobs.pinned_retry_ns;
+            && (is_urgent || now_ns >= self.jobs.pinned_retry_ns);
         let old = self
             .dirty_since_ns
             .is_some_and(|since| now_ns.saturating_sub(since) > CHECKPOINT_AGE_NS);
-        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES;
+        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES || self.outgrows_low_space();
         Upkeep {
             wants_checkpoint: (pinned || old || large || stuck || self.wants_erasure())
                 && !must_defer_writes
@@ -63,11 +68,23 @@ impl StreamLog {
         }
     }
 
-    /// Whether to leave the reserve of a full disk to other streams, because a checkpoint of this stream would use more
-    /// space than it frees. The journal has the tail as well.
+    /// Whether space is low, and the stream has written so much since its last checkpoint began that it needs another.
+    pub(super) fn outgrows_low_space(&self) -> bool {
+        self.bytes_since_checkpoint > LOW_SPACE_CHECKPOINT_BYTES && self.context.journal.is_low()
+    }
+
+    /// Whether to leave the reserve of a full disk to other streams, because it is too small for all tails and this
+    /// stream has nothing to free. The journal has the tail as well.
     pub(super) fn must_defer_writes(&self) -> bool {
         let frees_space = self.jobs.removed || self.has_obsolete_files();
-        !frees_space && self.undrained.bytes() >= DRAIN_BYTES && self.context.journal.is_out_of_space()
+        !frees_space
+            && self.undrained.bytes() >= DRAIN_BYTES
+            && self.context.journal.is_out_of_space()
+            && self.lacks_space(self.context.journal.undrained_bytes())
+    }
+
+    fn lacks_space(&self, bytes: u64) -> bool {
+        crate::disk::lacks_space(self.context.disk.as_ref(), &self.dir, bytes)
     }
 
     /// Records a change since the last checkpoint. Upkeep fills in the time, unless an appended message already set it.

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::slots::{EntryLocation, EntryMemory, Slots};
+use super::unapplied::Unapplied;
 use super::{LogBody, LogId, LogRecord};
 use crate::batch::EntryBody;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::frame::Frame;
 use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::replica::{self, ReplicaFields, ReplicaKind};
-use crate::journal::{AppendError, Completion, Journal, Pending};
+use crate::journal::{AppendError, Completion, Journal, Pending, UndrainedBytes};
 
 #[derive(Debug)]
 struct State {
@@ -26,6 +27,7 @@ struct State {
     saved: LogIndex,
     /// Last entry that the owner has asked to purge.
     purge_target: LogIndex,
+    unapplied: Unapplied,
 }
 
 /// A replica's log as recovered from the journal.
@@ -66,7 +68,13 @@ fn submit(journal: &Journal, state: MutexGuard<'_, State>, results: impl IntoIte
 
 impl Log {
     /// Opens the log from the journal, after a checkpoint at `saved`.
-    pub(crate) fn open(id: GroupId, saved: LogIndex, found: RecoveredLog, memory: EntryMemory) -> Self {
+    pub(crate) fn open(
+        id: GroupId,
+        saved: LogIndex,
+        found: RecoveredLog,
+        memory: EntryMemory,
+        undrained: UndrainedBytes,
+    ) -> Self {
         let (vote, purged, void_through) = match &found.hard_state {
             Some(hard_state) => {
                 let purged = LogId {
@@ -81,6 +89,7 @@ impl Log {
             }
         };
         let mut slots = Slots::new(purged, memory);
+        let mut unapplied = Unapplied::new(saved, undrained);
         for entry in found.entries {
             let Some(frame) = entry.frame().copied() else {
                 continue;
@@ -90,6 +99,7 @@ impl Log {
                 slots.push(frame.term, LogBody::Own(Bytes::new()));
             }
             if frame.lsn > void_through {
+                unapplied.on_written(&frame, entry.frame_bytes());
                 slots.push_recovered(&frame, entry);
             }
         }
@@ -111,6 +121,7 @@ impl Log {
                 slots,
                 saved,
                 purge_target: LogIndex(0),
+                unapplied,
             }),
         }
     }
@@ -284,6 +295,7 @@ impl Log {
     pub(crate) fn save(self: &Arc<Self>, journal: &Journal, applied: LogIndex) {
         let mut state = self.state.lock();
         state.saved = state.saved.max(applied);
+        state.unapplied.on_applied(applied);
         self.purge_saved(journal, state);
     }
 
@@ -306,6 +318,7 @@ impl Log {
     pub(super) fn restart(self: &Arc<Self>, journal: &Journal, at: LogId) {
         let mut state = self.state.lock();
         state.slots.restart(at);
+        state.unapplied.restart(at.index);
         state.saved = state.saved.max(at.index);
         let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
         submit(journal, state, [result]);
@@ -322,7 +335,19 @@ impl Log {
 
     /// Records that the journal has written `frame` at `location`.
     pub(crate) fn written(&self, frame: &Frame, location: EntryLocation) {
-        self.state.lock().slots.written(frame, location);
+        let mut state = self.state.lock();
+        state.unapplied.on_written(frame, location.len);
+        state.slots.written(frame, location);
+    }
+
+    /// Records that the stream has the messages of all entries up to `index`.
+    pub(crate) fn applied(&self, index: LogIndex) {
+        self.state.lock().unapplied.on_applied(index);
+    }
+
+    /// Bytes of the messages that are written but not applied.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        self.state.lock().unapplied.bytes()
     }
 }
 

@@ -5,6 +5,7 @@
 mod log;
 pub(crate) mod replicas;
 mod slots;
+mod unapplied;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -235,6 +236,13 @@ impl MemberLog {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.context.journal.is_full()
+    }
+
+    /// Whether the disk is full or nearly so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_low_on_space(&self) -> bool {
+        self.context.journal.is_low()
     }
 
     /// Fails all writes that the journal has not begun, for a group that is about to be deleted. On a full disk they

@@ -211,7 +211,13 @@ impl Store {
         let saved = rebuilt.map_or(saved, |hard_state| hard_state.index);
         let is_new = found.hard_state.is_none();
         let context = self.context();
-        let log = Arc::new(Log::open(id, saved, found, context.logs.clone()));
+        let log = Arc::new(Log::open(
+            id,
+            saved,
+            found,
+            context.logs.clone(),
+            context.journal.undrained_counter(),
+        ));
         if is_new && log.damage().is_none() {
             log.register(&context.journal);
         }

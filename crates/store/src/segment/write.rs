@@ -93,9 +93,8 @@ impl Target {
         Ok(self.content(file, len)?.into())
     }
 
-    /// Whether the disk is known to have fewer than `bytes` free.
     pub(crate) fn lacks_space(&self, bytes: u64) -> bool {
-        self.disk.free_bytes(&self.dir).is_some_and(|free| free < bytes)
+        crate::disk::lacks_space(self.disk.as_ref(), &self.dir, bytes)
     }
 
     pub(crate) fn data_path(&self) -> PathBuf {

@@ -17,7 +17,9 @@ use crate::journal::writer::Writer;
 use crate::journal::{Pending, Queue, SyncMode};
 
 /// Maximum bytes per round, unless a single entry is larger.
-const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
+const ROUND_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// On a full disk a round is limited to the reserve's size divided by this, so that the entries that fit are written.
+const FULL_DISK_ROUND_DIVISOR: u64 = 8;
 /// Maximum number of entries per round.
 const ROUND_FRAMES_MAX: usize = 4096;
 /// Maximum bytes of a round that may be delayed. Larger rounds are limited by bandwidth, which a delay leaves unused.
@@ -128,7 +130,12 @@ impl Writer {
             if pending.is_empty() {
                 return;
             }
-            let rest = split_round(&mut pending);
+            let bytes_max = if self.shared.full.load(Ordering::Relaxed) {
+                self.settings.reserve_bytes / FULL_DISK_ROUND_DIVISOR
+            } else {
+                ROUND_BYTES_MAX
+            };
+            let rest = split_round(&mut pending, bytes_max);
             *self.shared.writing_since.lock() = Some(Instant::now());
             self.commit_round(pending);
             *self.shared.writing_since.lock() = None;
@@ -277,7 +284,7 @@ impl Writer {
 }
 
 /// Leaves the entries of one round in `pending`, and returns the rest.
-fn split_round(pending: &mut Vec<Pending>) -> Vec<Pending> {
+fn split_round(pending: &mut Vec<Pending>, bytes_max: u64) -> Vec<Pending> {
     let mut bytes = 0;
     let fits = pending
         .iter()
@@ -285,7 +292,7 @@ fn split_round(pending: &mut Vec<Pending>) -> Vec<Pending> {
         .take_while(|p| {
             let first = bytes == 0;
             bytes += body_bytes(&p.body).len() + BODY_AT;
-            first || bytes <= ROUND_BYTES_MAX
+            first || bytes as u64 <= bytes_max
         })
         .count();
     pending.split_off(fits)

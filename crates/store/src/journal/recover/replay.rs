@@ -105,6 +105,14 @@ impl RecoveredEntry {
         }
     }
 
+    /// Size of an intact entry's frame, and 0 for other entries.
+    pub(crate) const fn frame_bytes(&self) -> usize {
+        match self.content {
+            Content::InFile { len, .. } => len,
+            Content::Salvaged(..) | Content::InSegments { .. } => 0,
+        }
+    }
+
     /// Location or readable part of the entry, for a replica's log.
     pub(crate) fn stored(self) -> Stored {
         match self.content {

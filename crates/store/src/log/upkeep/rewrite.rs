@@ -26,6 +26,7 @@ use crate::record::RecordView;
 use crate::segment::data::Data;
 use crate::segment::write::{self, Sealed};
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
+use crate::traits::MsgStore as _;
 use crate::worker::Outcome;
 
 /// The first segment is not rewritten while its deleted bytes are less than the stream's size divided by this.
@@ -72,16 +73,17 @@ impl StreamLog {
     fn expires_soon(&self, segment: &Segment, dead: u64, now_ns: i64) -> bool {
         let is_active = now_ns.saturating_sub(self.last_append_ns) <= DRAIN_IDLE_NS;
         let is_costly = is_active && segment.live_bytes >= COMPACT_BYTES_MIN;
-        self.storage == Storage::File
-            && segment.base <= self.state.first_seq
-            && (is_costly || dead.saturating_mul(FIRST_SEGMENT_DIVISOR) < self.state.bytes)
-            && !self.context.journal.is_low()
+        let frees_little =
+            dead.saturating_mul(FIRST_SEGMENT_DIVISOR) < self.state.bytes && !self.context.journal.is_low();
+        self.storage == Storage::File && segment.base <= self.state.first_seq && (is_costly || frees_little)
     }
 
     /// Starts to rewrite one segment that is sparse, split into small blocks, or unencrypted in an encrypted store.
     pub(super) fn start_rewrite(&mut self, now_ns: i64) {
         self.jobs.rewrite_retry_ns.take_if(|due_ns| *due_ns <= now_ns);
-        if self.jobs.rewriting.is_some() || self.jobs.rewrite_retry_ns.is_some() {
+        // A rewrite takes space before it frees any, so the checkpoint that removes obsolete files goes first.
+        let awaits_checkpoint = self.context.journal.is_low() && self.has_obsolete_files();
+        if self.jobs.rewriting.is_some() || self.jobs.rewrite_retry_ns.is_some() || awaits_checkpoint {
             return;
         }
         let only_sparse = self.context.journal.is_full();
@@ -119,7 +121,8 @@ impl StreamLog {
         let target = self.target(new);
         let memory = self.storage == Storage::Memory;
         // Only a checkpoint frees the old file, and it first writes the buffered messages, so they need space too.
-        let space = segment.live_bytes + self.undrained.bytes() + segment.live_bytes.min(MARGIN_BYTES_MAX);
+        let buffered = self.undrained.bytes() + self.member.as_ref().map_or(0, |log| log.unapplied_bytes());
+        let space = segment.live_bytes + buffered + segment.live_bytes.min(MARGIN_BYTES_MAX);
         let outcome = self.worker.submit(move || {
             if memory {
                 rewrite_memory(&data, &offsets, &deleted, new.base)

@@ -2,6 +2,7 @@
 
 mod faults;
 mod full;
+mod full_replica;
 mod full_restart;
 mod mappings;
 mod passing;

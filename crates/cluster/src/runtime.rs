@@ -8,9 +8,9 @@ pub use natterjack_runtime::ServerRuntime;
 pub use openraft_rt::AsyncRuntime;
 use rand::RngExt as _;
 
-/// Interval between checks whether a checkpoint is durable.
+/// Interval between checks whether a write has finished.
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A disk that takes longer than this to save a checkpoint counts as failed.
+/// A disk that takes longer than this for a write counts as failed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn sleep<Rt: AsyncRuntime>(time: Duration) {
@@ -54,5 +54,5 @@ pub async fn await_saved<Rt: AsyncRuntime, F: Future<Output = Option<bool>>>(
     };
     timeout::<Rt, _>(SAVE_TIMEOUT, waiting)
         .await
-        .ok_or("timed out saving a checkpoint")?
+        .ok_or("timed out waiting for the disk")?
 }

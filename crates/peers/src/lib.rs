@@ -421,13 +421,17 @@ impl Peers {
         }
     }
 
-    /// Whether so many voters of a group have a full disk that it cannot commit.
+    pub fn has_full_disk(&self, server: ServerId) -> bool {
+        self.full_disks.load().contains(&server)
+    }
+
+    /// Whether a group cannot commit without voters whose disks are full.
     pub fn lacks_space(&self, members: impl FnOnce() -> Members) -> bool {
         let full = self.full_disks.load();
         !full.is_empty() && {
-            let members = members();
-            let mut sets = members.voters.iter();
-            sets.any(|set| set.intersection(&full).count() * 2 >= set.len())
+            let (members, online) = (members(), self.online_servers());
+            full.iter().any(|id| members.is_voter(*id))
+                && !members.has_quorum(|id| online.contains(&id) && !full.contains(&id))
         }
     }
 

@@ -28,7 +28,7 @@ struct LogRetention {
     purged: Option<LogId>,
     is_pinning: bool,
     is_short_of_space: bool,
-    exceeds_stream: bool,
+    prefers_snapshot: bool,
 }
 
 impl LogRetention {
@@ -47,7 +47,7 @@ impl LogRetention {
     /// Whether to purge entries that an absent member still needs.
     fn should_force_purge(&self) -> bool {
         let is_exceeded = self.stalled_checkpoints > STALLED_CHECKPOINTS_MAX
-            || self.exceeds_stream
+            || self.prefers_snapshot
             || (self.is_pinning && self.is_short_of_space);
         is_exceeded && !seeded::has("absent-awaited")
     }
@@ -96,11 +96,11 @@ impl Checkpoints {
         self.retention.is_short_of_space = is_short;
     }
 
-    /// Sets whether the log is larger than its stream. If so, it is purged without waiting for absent members, since a
-    /// snapshot is the faster way to catch up.
+    /// Sets whether a snapshot is the better way for lagging members to catch up. If so, the log is purged without waiting
+    /// for them.
     #[doc(hidden)]
-    pub const fn set_exceeds_stream(&mut self, exceeds: bool) {
-        self.retention.exceeds_stream = exceeds;
+    pub const fn set_prefers_snapshot(&mut self, prefers: bool) {
+        self.retention.prefers_snapshot = prefers;
     }
 
     /// Purges the log up to `applied_state`, which a durable checkpoint covers.

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use async_nats::jetstream::Context;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
@@ -40,6 +41,38 @@ async fn store_bulk(js: &Context) -> Outcome {
     })
     .await?;
     Ok(())
+}
+
+async fn publish_until_refused(js: &Context) -> Outcome {
+    eventually("messages are refused", RECOVERY_TIMEOUT, || async {
+        loop {
+            if let Err(error) = js.publish("BULK", bulk_payload()).await?.await {
+                return Ok(error.to_string().contains("no space left").then_some(()));
+            }
+        }
+    })
+    .await
+}
+
+/// Repeats a purge or deletion until it succeeds.
+async fn free_space(js: &Context, operation: &str) -> Outcome {
+    eventually(operation, RECOVERY_TIMEOUT, || async {
+        let reply = api(js, operation, &json!({})).await.unwrap_or_default();
+        // A full meta leader hands over, which can lose the reply to a deletion that was committed.
+        let was_deleted = operation.contains("DELETE") && reply["error"]["code"] == 404;
+        Ok((reply["success"] == true || was_deleted).then_some(()))
+    })
+    .await
+}
+
+/// Returns the leader of the stream and one of its followers.
+async fn bulk_servers(cluster: &Cluster, js: &Context) -> Outcome<(usize, usize)> {
+    let info = api(js, "STREAM.INFO.BULK", &json!({})).await?;
+    let leader = info["cluster"]["leader"].as_str().ok_or("no leader")?;
+    let follower = info["cluster"]["replicas"][0]["name"]
+        .as_str()
+        .ok_or("no follower")?;
+    Ok((cluster.find(leader)?, cluster.find(follower)?))
 }
 
 pub(super) async fn filled_by_another_file(cluster: &mut Cluster) -> Outcome<String> {
@@ -84,13 +117,7 @@ pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<Str
     cluster.start_all().await?;
     let js = cluster.jetstream().await?;
     create_bulk(&js, SMALL_BYTES).await?;
-    let info = api(&js, "STREAM.INFO.BULK", &json!({})).await?;
-    let leader = cluster.find(info["cluster"]["leader"].as_str().ok_or("no leader")?)?;
-    let frozen = cluster.find(
-        info["cluster"]["replicas"][0]["name"]
-            .as_str()
-            .ok_or("no follower")?,
-    )?;
+    let (leader, frozen) = bulk_servers(cluster, &js).await?;
     let js = context(cluster.client_of(leader).await?);
     cluster.signal(frozen, Signal::STOP)?;
     let begin = Instant::now();
@@ -101,6 +128,32 @@ pub(super) async fn filled_by_retained_log(cluster: &mut Cluster) -> Outcome<Str
     cluster.signal(frozen, Signal::CONT)?;
     cluster.await_all_healthy().await?;
     Ok(format!("twice the size of a disk passed through in {took:.1} s"))
+}
+
+/// A stream takes most of each disk, and all its messages are replaced while a server is down.
+pub(super) async fn filled_by_a_snapshot(cluster: &mut Cluster) -> Outcome<String> {
+    /// The stream's limit, in messages of 512 KiB.
+    const MESSAGES: i64 = 200;
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("180m")?;
+    cluster.start_all().await?;
+    let js = context(cluster.client_of(0).await?);
+    create_bulk(&js, MESSAGES << 19).await?;
+    for n in 0..3 * MESSAGES {
+        if n == MESSAGES {
+            cluster.await_all_healthy().await?;
+            cluster.signal(2, Signal::KILL)?;
+        }
+        store_bulk(&js).await?;
+    }
+    cluster.start(2)?;
+    cluster.await_all_healthy().await?;
+    // The next message needs the server that was down.
+    cluster.signal(1, Signal::KILL)?;
+    store_bulk(&js).await?;
+    Ok("the server caught up without space for two copies".into())
 }
 
 /// The storage limit is above the size of the disks, so a stream without limits fills them all.
@@ -114,22 +167,59 @@ pub(super) async fn all_filled_by_a_stream(cluster: &mut Cluster) -> Outcome<Str
     create_bulk(&js, -1).await?;
     for operation in ["STREAM.PURGE.BULK", "STREAM.DELETE.BULK"] {
         store_bulk(&js).await?;
-        eventually("messages are refused", RECOVERY_TIMEOUT, || async {
-            loop {
-                if let Err(error) = js.publish("BULK", bulk_payload()).await?.await {
-                    return Ok(error.to_string().contains("no space left").then_some(()));
-                }
-            }
-        })
-        .await?;
-        eventually(operation, RECOVERY_TIMEOUT, || async {
-            let reply = api(&js, operation, &json!({})).await.unwrap_or_default();
-            // A full meta leader hands over, which can lose the reply to a deletion that was committed.
-            let was_deleted = operation.contains("DELETE") && reply["error"]["code"] == 404;
-            Ok((reply["success"] == true || was_deleted).then_some(()))
-        })
-        .await?;
+        publish_until_refused(&js).await?;
+        free_space(&js, operation).await?;
         cluster.await_all_healthy().await?;
     }
     Ok("a purge and a deletion freed the disks".into())
+}
+
+/// The purge needs a server whose disk is full, so the messages in flight before it must fit in that server's reserve.
+pub(super) async fn filled_with_a_server_down(cluster: &mut Cluster) -> Outcome<String> {
+    const PUBLISHERS: usize = 32;
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("160m")?;
+    cluster.start_all().await?;
+    let js = context(cluster.client_of(0).await?);
+    create_bulk(&js, -1).await?;
+    cluster.await_all_healthy().await?;
+    cluster.signal(2, Signal::KILL)?;
+    store_bulk(&js).await?;
+    try_join_all((0..PUBLISHERS).map(|_| publish_until_refused(&js))).await?;
+    free_space(&js, "STREAM.PURGE.BULK").await?;
+    store_bulk(&js).await?;
+    cluster.start(2)?;
+    cluster.await_all_healthy().await?;
+    Ok("a purge freed both disks".into())
+}
+
+/// A follower has no space for the entries before a purge, nor for its vote in an election.
+pub(super) async fn follower_behind_a_purge(cluster: &mut Cluster) -> Outcome<String> {
+    /// Messages of 512 KiB before and after the follower's disk is filled.
+    const MESSAGES: [usize; 2] = [100, 200];
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("500m")?;
+    cluster.start_all().await?;
+    let js = cluster.jetstream().await?;
+    create_bulk(&js, -1).await?;
+    let (leader, follower) = bulk_servers(cluster, &js).await?;
+    let js = context(cluster.client_of(leader).await?);
+    for n in 0..MESSAGES[0] + MESSAGES[1] {
+        if n == MESSAGES[0] {
+            cluster.fill_disk(follower, true)?;
+        }
+        store_bulk(&js).await?;
+    }
+    api(&js, "STREAM.LEADER.STEPDOWN.BULK", &json!({})).await?;
+    free_space(&js, "STREAM.PURGE.BULK").await?;
+    let begin = Instant::now();
+    cluster.await_all_healthy().await?;
+    Ok(format!(
+        "healthy {:.1} s after the purge",
+        begin.elapsed().as_secs_f64()
+    ))
 }

@@ -159,6 +159,24 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(full_disk::filled_by_retained_log(c)),
     },
     Scenario {
+        name: "small-disk-catch-up",
+        about: "a server returns after a stream that takes most of its disk has replaced all its messages",
+        is_selected: true,
+        run: |c| Box::pin(full_disk::filled_by_a_snapshot(c)),
+    },
+    Scenario {
+        name: "full-follower-purge",
+        about: "a stream is purged after a follower with a full disk has fallen behind",
+        is_selected: true,
+        run: |c| Box::pin(full_disk::follower_behind_a_purge(c)),
+    },
+    Scenario {
+        name: "disks-full-one-down",
+        about: "many publishers fill two disks while the third server is down, and the stream is purged",
+        is_selected: true,
+        run: |c| Box::pin(full_disk::filled_with_a_server_down(c)),
+    },
+    Scenario {
         name: "all-disks-full",
         about: "a stream fills every disk, and is purged and then deleted",
         is_selected: true,

@@ -23,12 +23,16 @@ use crate::runtime::{AsyncRuntime, ServerRuntime};
 
 /// Bytes of log that are retained for an offline member, however small the stream is.
 const RETAINED_BYTES_MIN: u64 = 32 << 20;
+/// Bytes by which a stream must shrink for a member with a full disk to get a snapshot. Space is freed in whole segments.
+const DELETED_BYTES_MIN: u64 = 16 << 20;
 
 /// Whether a member is offline, and whether there is space to retain the log for it. The log is not cut short for a
 /// member that merely lags but makes progress, or it would need one snapshot after another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
     AllOnline,
+    /// All are online, but another member's disk is full.
+    DiskFull,
     OfflineWithSpace,
     OfflineShortOfSpace,
 }
@@ -56,6 +60,10 @@ pub struct ReplicaDriver<Rt: AsyncRuntime = ServerRuntime> {
     applied: LogIndex,
     /// The last purged entry, and the bytes of messages applied since it was purged.
     retained: (Option<LogId>, u64),
+    /// The stream's size at the last checkpoint.
+    saved_bytes: u64,
+    /// Whether the stream has shrunk since another member's disk is full.
+    has_shrunk: bool,
     suspension: Option<Suspension>,
 }
 
@@ -72,6 +80,8 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         Self {
             applied: applied_by(raft.member()),
             retained: (raft.log().log().purged(), 0),
+            saved_bytes: group.store().state().bytes,
+            has_shrunk: false,
             raft,
             replica,
             checkpoints: Checkpoints::default(),
@@ -126,19 +136,26 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         if self.retained.0 != log.purged() {
             self.retained = (log.purged(), 0);
         }
-        // Twice the stream, since entries are larger than their messages.
-        let is_larger = self.retained.1
-            > group
-                .store()
-                .state()
-                .bytes
-                .saturating_mul(2)
-                .max(RETAINED_BYTES_MIN);
-        self.checkpoints
-            .set_exceeds_stream(absence != Absence::AllOnline && is_larger);
+        self.has_shrunk =
+            absence == Absence::DiskFull && (self.has_shrunk || self.has_unsaved_deletion(group));
+        self.saved_bytes = group.store().state().bytes;
+        self.checkpoints.set_prefers_snapshot(match absence {
+            Absence::AllOnline => false,
+            // That member has no space for the entries before the deletion, while a snapshot deletes first.
+            Absence::DiskFull => self.has_shrunk,
+            // Twice the stream, since entries are larger than their messages.
+            Absence::OfflineWithSpace | Absence::OfflineShortOfSpace => {
+                self.retained.1 > self.saved_bytes.saturating_mul(2).max(RETAINED_BYTES_MIN)
+            }
+        });
         self.checkpoints
             .set_short_of_space(absence == Absence::OfflineShortOfSpace);
         self.checkpoints.begin(group, member, log, applied_state);
+    }
+
+    /// Whether the stream has shrunk considerably since the last checkpoint.
+    pub fn has_unsaved_deletion(&self, group: &mut StreamGroup) -> bool {
+        self.saved_bytes.saturating_sub(group.store().state().bytes) >= DELETED_BYTES_MIN
     }
 
     /// Purges the entries that a durable checkpoint covers.

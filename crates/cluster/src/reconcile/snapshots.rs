@@ -31,13 +31,15 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::meta::META;
-use crate::runtime::{await_saved, random};
+use crate::runtime::{await_saved, random, timeout};
 use crate::{LocalReplica as _, Node, Notice, Service};
 
 /// Maximum number of concurrent uploads. Each prevents files from being removed.
 const UPLOADS_MAX: usize = 16;
 /// Time without a request after which an upload is dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an installation waits for the member to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Requests a new snapshot, or a chunk of one.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -257,7 +259,9 @@ pub(super) async fn install<N: Node>(
     let Some(member) = replica.suspend(Some(needed)).await else {
         return Ok(());
     };
-    member.stop().await;
+    // A vote may be waiting for the disk space that the snapshot frees. The member reports no more events meanwhile, and
+    // its successor waits for it.
+    timeout::<N::Rt, _>(STOP_TIMEOUT, member.stop()).await;
     let installed = fetch(node, group, replica, needed, &member).await;
     replica.resume();
     installed
@@ -296,18 +300,25 @@ async fn fetch<N: Node>(
         head.last_seq
     );
     let first = head.clone();
-    replica
-        .drive(move |driver, stream, _| driver.begin_snapshot(stream, &first, at, have))
-        .await
-        .ok_or(ended)?;
+    let trimmed = replica.drive(move |driver, stream, _| {
+        driver.begin_snapshot(stream, &first, at, have);
+        stream.store().has_failed_write()
+    });
+    let mut has_failed_write = trimmed.await.ok_or(ended)?;
     let mut from = have.0 + 1;
     while from != 0 {
+        if has_failed_write {
+            // Otherwise the rest of the stream would pile up in memory.
+            await_saved::<N::Rt, _>(|| replica.drive(|_, stream, _| !stream.store().has_failed_write()))
+                .await?;
+        }
         let chunk = download.chunk(from, true).await.map_err(|e| e.to_string())?;
         let Chunk { runs, next } = Chunk::decode(chunk).map_err(|e| e.to_string())?;
-        replica
-            .drive(move |driver, stream, _| driver.add_snapshot_messages(stream, runs))
-            .await
-            .ok_or(ended)??;
+        let added = replica.drive(move |driver, stream, _| {
+            let added = driver.add_snapshot_messages(stream, runs);
+            added.map(|()| stream.store().has_failed_write())
+        });
+        has_failed_write = added.await.ok_or(ended)??;
         from = next;
     }
     replica

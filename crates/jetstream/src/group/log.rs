@@ -59,6 +59,17 @@ impl StreamGroup {
         self.batch.bytes() + acks(&self.open_waiters) + in_flight.chain(closed).map(size).sum::<usize>()
     }
 
+    /// Bytes of the messages that are proposed and not applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_flight_bytes(&self) -> usize {
+        let sizes = self.in_flight.iter().map(|(_, body, _)| match body {
+            EntryBody::Messages(batch) => batch.body.len(),
+            EntryBody::Command(_) => 0,
+        });
+        sizes.sum()
+    }
+
     /// Memory of consumers' changes and confirmations that wait for the next entry, bytes. Clients that acknowledge should
     /// wait while it exceeds [`UNLOGGED_BYTES_MAX`](crate::limits::UNLOGGED_BYTES_MAX).
     #[must_use]

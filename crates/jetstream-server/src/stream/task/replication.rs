@@ -25,6 +25,10 @@ use crate::{storage, time};
 /// The error while too many peers have a full disk. It matches a standalone server's text.
 const DISK_FULL_ERROR: &str = "no space left on device";
 
+/// Bytes of messages in flight from which a leader that is low on disk space waits. Once the disks are full these must
+/// fit in the reserve, or no purge can be committed after them.
+const LOW_SPACE_IN_FLIGHT_BYTES: usize = 1024 * 1024;
+
 /// A stream's connection to its raft group.
 pub(crate) struct Replication {
     pub(crate) driver: ReplicaDriver,
@@ -43,15 +47,20 @@ impl Replication {
     ) -> Vec<(Ticket, Outcome)> {
         let (mut refused, replica, member) =
             (Vec::new(), &mut self.driver.replica, self.driver.raft.member());
-        if replica.leads().is_none() || !self.network.lacks_space(member) {
-            replica.propose(group, member, now);
+        if replica.leads().is_none() {
             return refused;
         }
-        while let Some(proposal) = group.take_proposal(now) {
+        let lacks_space = self.network.lacks_space(member);
+        let is_throttled = !lacks_space && self.driver.raft.log().log().is_low_on_space();
+        while (!is_throttled || group.in_flight_bytes() < LOW_SPACE_IN_FLIGHT_BYTES)
+            && let Some(proposal) = group.take_proposal(now)
+        {
             match proposal.body {
-                EntryBody::Messages(_) => refused.extend(group.refused(proposal, DISK_FULL_ERROR, effects)),
-                // Commands are still proposed, since they may free space.
-                EntryBody::Command(_) => replica.send(group, member, proposal),
+                EntryBody::Messages(_) if lacks_space => {
+                    refused.extend(group.refused(proposal, DISK_FULL_ERROR, effects))
+                }
+                // Commands are always proposed, since they may free space.
+                EntryBody::Messages(_) | EntryBody::Command(_) => replica.send(group, member, proposal),
             }
         }
         refused
@@ -62,12 +71,18 @@ impl Replication {
             return Absence::AllOnline;
         };
         let (jetstream, members) = (&account.jetstream, self.driver.member().status().members.all());
-        if jetstream
-            .host
-            .peers()
-            .is_none_or(|peers| members.is_subset(&peers.online_servers()))
-        {
-            Absence::AllOnline
+        let Some(peers) = jetstream.host.peers() else {
+            return Absence::AllOnline;
+        };
+        if members.is_subset(&peers.online_servers()) {
+            if members
+                .iter()
+                .any(|id| *id != peers.me() && peers.has_full_disk(*id))
+            {
+                Absence::DiskFull
+            } else {
+                Absence::AllOnline
+            }
         } else if storage::is_short_of_space(&jetstream.folder) {
             Absence::OfflineShortOfSpace
         } else {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use natterjack_cluster::driver::Absence;
 use natterjack_jetstream::Now;
 use tokio::time::timeout;
 
@@ -63,7 +64,7 @@ impl Upkeep {
         let wait = due.into_iter().chain(poll).min().unwrap_or(u64::MAX);
         self.due_at = now.mono_ns.saturating_add(wait);
         self.last_at = now.mono_ns;
-        self.wants_checkpoint |= upkeep.wants_checkpoint;
+        self.wants_checkpoint |= upkeep.wants_checkpoint || !upkeep.busy && frees_full_member(cx);
         self.update_backpressure(cx);
     }
 
@@ -80,12 +81,16 @@ impl Upkeep {
     /// Updates the stream's backpressure from the bytes that wait for the disk, a quorum or a republish target.
     pub(super) fn update_backpressure(&mut self, cx: &mut StreamContext) {
         let unsynced = match &cx.log {
-            Log::Member(replication) if !cx.is_follower => replication
-                .driver
-                .raft
-                .log()
-                .unsynced_bytes()
-                .saturating_sub(UNSYNCED_BYTES_MAX),
+            Log::Member(replication) if !cx.is_follower => {
+                let log = replication.driver.raft.log();
+                // The leader must not apply messages that its disk may have no space for.
+                let allowed = if log.log().is_low_on_space() {
+                    0
+                } else {
+                    UNSYNCED_BYTES_MAX
+                };
+                log.unsynced_bytes().saturating_sub(allowed)
+            }
             _ => 0,
         };
         if unsynced > 0 {
@@ -138,6 +143,14 @@ fn purge_log(cx: &mut StreamContext) {
     if let Log::Member(replication) = &mut cx.log {
         replication.driver.purge_log(&mut cx.group);
     }
+}
+
+/// Whether a checkpoint would let a member with a full disk skip to a deletion.
+fn frees_full_member(cx: &mut StreamContext) -> bool {
+    let Log::Member(replication) = &cx.log else {
+        return false;
+    };
+    replication.driver.has_unsaved_deletion(&mut cx.group) && replication.absence() == Absence::DiskFull
 }
 
 /// Lets followers skip work that only reads need, unless they answer direct gets or serve consumers.

@@ -158,7 +158,8 @@ impl Replica {
     /// Receives the messages of a snapshot that starts at `first`, as a raft member does.
     fn receive_snapshot(&mut self, first: u64) {
         let damaged = self.stream.lost(1).first().map(|seq| seq.previous());
-        self.stream.truncate(damaged.unwrap_or(Seq(self.applied())));
+        self.stream
+            .truncate(damaged.unwrap_or_else(|| Seq(self.applied())));
         let front = Purge {
             up_to: Some(Seq(first)),
             ..Purge::default()

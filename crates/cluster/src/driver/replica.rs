@@ -23,7 +23,7 @@ use crate::runtime::{AsyncRuntime, ServerRuntime};
 
 /// Bytes of log that are retained for an offline member, however small the stream is.
 const RETAINED_BYTES_MIN: u64 = 32 << 20;
-/// Bytes by which a stream must shrink for a member with a full disk to get a snapshot. Space is freed in whole segments.
+/// Minimum deleted bytes that trigger a snapshot for a member with a full disk. Less may not free a whole segment.
 const DELETED_BYTES_MIN: u64 = 16 << 20;
 
 /// Whether a member is offline, and whether there is space to retain the log for it. The log is not cut short for a
@@ -141,9 +141,9 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         self.saved_bytes = group.store().state().bytes;
         self.checkpoints.set_prefers_snapshot(match absence {
             Absence::AllOnline => false,
-            // That member has no space for the entries before the deletion, while a snapshot deletes first.
+            // Replaying the log up to the deletion needs space, whereas installing a snapshot frees space first.
             Absence::DiskFull => self.has_shrunk,
-            // Twice the stream, since entries are larger than their messages.
+            // The log may grow to twice the stream's size, since entries are larger than their messages.
             Absence::OfflineWithSpace | Absence::OfflineShortOfSpace => {
                 self.retained.1 > self.saved_bytes.saturating_mul(2).max(RETAINED_BYTES_MIN)
             }

@@ -308,7 +308,7 @@ async fn fetch<N: Node>(
     let mut from = have.0 + 1;
     while from != 0 {
         if has_failed_write {
-            // Otherwise the rest of the stream would pile up in memory.
+            // Pause the download until writes succeed, or the rest of the stream would pile up in memory.
             await_saved::<N::Rt, _>(|| replica.drive(|_, stream, _| !stream.store().has_failed_write()))
                 .await?;
         }

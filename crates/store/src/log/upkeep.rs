@@ -73,8 +73,8 @@ impl StreamLog {
         self.bytes_since_checkpoint > LOW_SPACE_CHECKPOINT_BYTES && self.context.journal.is_low()
     }
 
-    /// Whether to leave the reserve of a full disk to other streams, because it is too small for all tails and this
-    /// stream has nothing to free. The journal has the tail as well.
+    /// Whether to postpone segment writes on a full disk, leaving the remaining space to streams whose checkpoints free
+    /// files. The buffered messages are safe in the journal meanwhile.
     pub(super) fn must_defer_writes(&self) -> bool {
         let frees_space = self.jobs.removed || self.has_obsolete_files();
         !frees_space

@@ -145,7 +145,8 @@ fn purge_log(cx: &mut StreamContext) {
     }
 }
 
-/// Whether a checkpoint would let a member with a full disk skip to a deletion.
+/// Whether many messages were deleted while a peer's disk is full. A checkpoint then compacts the log, so that the peer
+/// gets a snapshot without them.
 fn frees_full_member(cx: &mut StreamContext) -> bool {
     let Log::Member(replication) = &cx.log else {
         return false;

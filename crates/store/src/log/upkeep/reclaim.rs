@@ -21,8 +21,8 @@ use crate::worker::Outcome;
 /// Progress of the early removal.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
-    /// Number of files at the start of the stream's garbage that are removed. They stay listed, so that no new segment
-    /// gets their names and their pending erases.
+    /// Number of leading files in `Jobs::garbage` that are already deleted. They stay listed so that their names are not
+    /// reused, or a pending secure erase could overwrite a new segment.
     removed: usize,
     job: Option<Outcome<io::Result<usize>>>,
     retry_ns: i64,

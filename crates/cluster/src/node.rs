@@ -56,6 +56,8 @@ pub enum Notice<'a> {
     Removed,
     /// A stream was recreated under a new group, because no server had a replica.
     Recreated(&'a Assigned),
+    /// This server is sending a snapshot of a stream without its damaged messages, because no replica is intact.
+    DamageOmitted(&'a Assigned),
     /// This server's replica of a stream, whose log ends at this position, is about to be promoted.
     Promoting(&'a Assigned, Position),
     /// This server has installed a snapshot of this group.

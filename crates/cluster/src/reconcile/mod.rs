@@ -11,6 +11,7 @@ mod jobs;
 mod opening;
 mod plan;
 pub mod recovery;
+pub(crate) mod snapshot_source;
 pub mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -25,11 +25,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use natterjack_raft::Member;
 use natterjack_raft::member::{NeedsSnapshot, ServerId, epoch_of};
-use natterjack_raft::snapshot::{self, CHUNK_BYTES, Chunk, Head, Pinned};
+use natterjack_raft::snapshot::{self, CHUNK_BYTES, Chunk, Head};
 use natterjack_store::{Seq, Snapshot};
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::snapshot_source::{is_damaged, require_no_intact_peer};
 use crate::meta::META;
 use crate::runtime::{await_saved, random, timeout};
 use crate::{LocalReplica as _, Node, Notice, Service};
@@ -61,7 +62,7 @@ struct Request {
     from: u64,
     #[prost(bool, tag = "6")]
     of_messages: bool,
-    /// For a new upload: whether the sender must have no damaged message.
+    /// For a new upload: whether a damaged sender must refuse even if no replica is intact.
     #[prost(bool, tag = "7")]
     must_be_intact: bool,
 }
@@ -77,8 +78,39 @@ struct UploadStarted {
 
 #[derive(Debug)]
 struct Upload {
+    group: u64,
     head: Bytes,
     messages: Option<Snapshot>,
+    /// Whether corrupt messages are skipped. Otherwise the first one ends the upload.
+    omits_damage: bool,
+}
+
+impl Upload {
+    /// After an error the receiver keeps the earlier chunks, and continues from a new snapshot.
+    fn read(&self, from: Seq) -> Result<Chunk, ChunkError> {
+        let Some(messages) = &self.messages else {
+            return Ok(Chunk::default());
+        };
+        let (chunk, corrupt) = snapshot::read_checked(messages, from);
+        if let Some(seq) = corrupt.filter(|_| !self.omits_damage) {
+            let group = self.group;
+            return Err(ChunkError::Corrupt { group, seq });
+        }
+        // Without the erased message, limits would evict different messages on the receiver until it applies the erase.
+        let erased = messages.next_erased(from);
+        if erased.is_some_and(|seq| chunk.next == 0 || seq.0 < chunk.next) {
+            return Err(ChunkError::Erased);
+        }
+        Ok(chunk)
+    }
+}
+
+/// Why an upload cannot continue.
+#[derive(Debug)]
+enum ChunkError {
+    Dropped,
+    Erased,
+    Corrupt { group: u64, seq: Seq },
 }
 
 /// Snapshots that other servers are fetching, each with the uptime of its last request.
@@ -92,11 +124,7 @@ impl Uploads {
             .retain(|_, (_, last_request)| now < *last_request + IDLE_TIMEOUT);
     }
 
-    fn begin(&self, id: u64, snapshot: Pinned, now: Duration) -> io::Result<UploadStarted> {
-        let upload = Upload {
-            head: snapshot.head.encode_to_vec().into(),
-            messages: snapshot.messages,
-        };
+    fn begin(&self, id: u64, upload: Upload, now: Duration) -> io::Result<UploadStarted> {
         let started = UploadStarted {
             upload: id,
             head_bytes: upload.head.len() as u64,
@@ -109,7 +137,7 @@ impl Uploads {
         Ok(started)
     }
 
-    fn chunk(&self, request: &Request, now: Duration) -> io::Result<Bytes> {
+    fn chunk(&self, request: &Request, now: Duration) -> Result<Bytes, ChunkError> {
         let upload = self
             .0
             .lock()
@@ -118,23 +146,11 @@ impl Uploads {
                 *last_request = now;
                 Arc::clone(upload)
             });
-        let upload = upload.ok_or_else(|| io::Error::other("the snapshot was dropped"))?;
+        let upload = upload.ok_or(ChunkError::Dropped)?;
         let (chunk, is_last) = if request.of_messages {
             let chunk = upload
-                .messages
-                .as_ref()
-                .map(|messages| snapshot::read(messages, Seq(request.from)))
-                .unwrap_or_default();
-            // Without the erased message, limits would evict different messages on the receiver until it applies the
-            // erase. The receiver keeps the earlier chunks, and continues from a new snapshot.
-            let erased = upload
-                .messages
-                .as_ref()
-                .and_then(|messages| messages.next_erased(Seq(request.from)));
-            if erased.is_some_and(|seq| chunk.next == 0 || seq.0 < chunk.next) {
-                self.0.lock().remove(&request.upload);
-                return Err(io::Error::other("a message of the snapshot was erased"));
-            }
+                .read(Seq(request.from))
+                .inspect_err(|_| drop(self.0.lock().remove(&request.upload)))?;
             (chunk.encode_to_vec().into(), chunk.next == 0)
         } else {
             let from = usize::try_from(request.from)
@@ -159,25 +175,58 @@ impl Uploads {
 /// When this server cannot provide it.
 pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
     let (meta, request) = (node.meta(), Request::decode(request).map_err(io::Error::other)?);
-    let uploads = &meta.reconciler.uploads;
-    if request.upload != 0 {
-        return node.run_blocking(|| uploads.chunk(&request, meta.uptime()));
+    if request.upload == 0 {
+        return Ok(start_upload(node, &request).await?.encode_to_vec().into());
     }
-    let snapshot = match node.replica(request.group) {
-        Some(replica) => replica
-            .drive(move |driver, group, _| driver.snapshot(group, Seq(request.have), request.must_be_intact))
-            .await
-            .flatten(),
-        None if request.group == META => meta.snapshot(),
+    let why = match node.run_blocking(|| meta.reconciler.uploads.chunk(&request, meta.uptime())) {
+        Ok(chunk) => return Ok(chunk),
+        Err(ChunkError::Dropped) => "the snapshot was dropped",
+        Err(ChunkError::Erased) => "a message of the snapshot was erased",
+        Err(ChunkError::Corrupt { group, seq }) => {
+            // Reading it marks the replica as damaged, so that the next request goes on to another server.
+            if let Some(replica) = node.replica(group) {
+                replica
+                    .drive(move |_, stream, _| drop(stream.store().load(seq)))
+                    .await;
+            }
+            "a message is corrupt on the peer's disk"
+        }
+    };
+    Err(io::Error::other(why))
+}
+
+async fn start_upload<N: Node>(node: &N, request: &Request) -> io::Result<UploadStarted> {
+    let (meta, group, have) = (node.meta(), request.group, Seq(request.have));
+    let mut omits_damage = false;
+    let snapshot = match node.replica(group) {
+        Some(replica) => {
+            omits_damage = !request.must_be_intact && is_damaged::<N>(&replica).await;
+            if omits_damage {
+                require_no_intact_peer(node, group, &replica).await?;
+            }
+            let pinned = replica.drive(move |driver, stream, _| driver.snapshot(stream, have, !omits_damage));
+            pinned.await.flatten()
+        }
+        None if group == META => meta.snapshot(),
         None => None,
     };
     let snapshot = snapshot.filter(|snapshot| snapshot.at.0 >= request.at_least);
     let snapshot =
         snapshot.ok_or_else(|| io::Error::other("the peer has no snapshot that is recent enough"))?;
-    Ok(uploads
-        .begin(random::<N::Rt>().max(1), snapshot, meta.uptime())?
-        .encode_to_vec()
-        .into())
+    let upload = Upload {
+        group,
+        head: snapshot.head.encode_to_vec().into(),
+        messages: snapshot.messages,
+        omits_damage,
+    };
+    let started = meta
+        .reconciler
+        .uploads
+        .begin(random::<N::Rt>().max(1), upload, meta.uptime())?;
+    if omits_damage && let Some(assigned) = meta.assigned(group) {
+        node.notify(Notice::DamageOmitted(&assigned));
+    }
+    Ok(started)
 }
 
 /// A snapshot that is being fetched from another server.

@@ -85,6 +85,12 @@ impl Node for ClusterNode {
             Notice::Recreated(assigned) => {
                 advisories::data_lost(self, assigned, "no server of the cluster has its data")
             }
+            Notice::DamageOmitted(assigned) => {
+                let reason = "no replica is intact, so it is copied without its damaged messages";
+                let (account, name) = (&assigned.account, &assigned.config.name);
+                tracing::error!("Stream '{account} > {name}' may lose data: {reason}");
+                advisories::data_lost(self, assigned, reason);
+            }
             Notice::SnapshotInstalled(group) => self.local_replicas.mark_repaired(group),
             Notice::RepairFailed(group) => self.local_replicas.delay_repair(group),
             // `poll` publishes the advisories about new leaders.

@@ -210,7 +210,7 @@ impl Node for Server {
                     .replica(group)
                     .map(|replica| replica.with(|replica, _| replica.repair_at = now() + ms(2_000)))
             }
-            Notice::Unassigned(_) | Notice::SnapshotInstalled(_) => {}
+            Notice::Unassigned(_) | Notice::DamageOmitted(_) | Notice::SnapshotInstalled(_) => {}
         }
     }
 

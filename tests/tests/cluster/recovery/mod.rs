@@ -1,6 +1,7 @@
 //! Catch-up, repair and membership changes.
 
 mod copies;
+mod damaged_sender;
 mod membership;
 pub(crate) mod repairs;
 pub(crate) mod rescue;

@@ -46,7 +46,7 @@ pub(crate) async fn has(server: &Server, messages: u64) -> Outcome {
 }
 
 /// Which of `servers` follows.
-async fn follower(servers: &[Server], stream: &str) -> Outcome<usize> {
+pub(super) async fn follower(servers: &[Server], stream: &str) -> Outcome<usize> {
     let info = patient::api(&servers[0].client().await?, &format!("STREAM.INFO.{stream}"), "").await?;
     let leader = info.pointer("/cluster/leader").and_then(Value::as_str);
     let leader = leader.and_then(|name| name.strip_prefix('n')?.parse::<usize>().ok());
@@ -171,7 +171,7 @@ fn a_replica_with_an_old_journal_is_copied_anew() -> Outcome {
 }
 
 /// Segments with messages under `folder`.
-fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
+pub(super) fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();

@@ -428,10 +428,13 @@ impl Peers {
     /// Whether a group cannot commit without voters whose disks are full.
     pub fn lacks_space(&self, members: impl FnOnce() -> Members) -> bool {
         let full = self.full_disks.load();
-        !full.is_empty() && {
-            let (members, online) = (members(), self.online_servers());
-            full.iter().any(|id| members.is_voter(*id))
-                && !members.has_quorum(|id| online.contains(&id) && !full.contains(&id))
+        if full.is_empty() {
+            return false;
+        }
+        let members = members();
+        full.iter().any(|id| members.is_voter(*id)) && {
+            let online = self.online_servers();
+            !members.has_quorum(|id| online.contains(&id) && !full.contains(&id))
         }
     }
 

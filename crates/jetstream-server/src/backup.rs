@@ -14,13 +14,14 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::archive::Packer;
-use natterjack_jetstream::{Effects as _, pack_messages};
+use natterjack_jetstream::{Effects as _, pack_messages_checked};
 use natterjack_store::{Seq, Snapshot};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
 use tokio::time::timeout;
 
 use super::account::JsAccount;
+use crate::stream::Stream;
 use crate::stream::outbox::Outbox;
 
 /// Timeout for the ack of a chunk.
@@ -73,12 +74,13 @@ pub(super) struct Packing {
 
 impl Packing {
     /// Packs the next messages starting at `from`, on a blocking thread since it reads from disk. Returns the sequence
-    /// to continue at, if any.
-    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>), JoinError> {
+    /// to continue at, and a corrupt message that was skipped.
+    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>, Option<Seq>), JoinError> {
         let packed = tokio::task::spawn_blocking(move || {
             let Self { mut packer, snapshot } = self;
-            let next = pack_messages(&snapshot, &mut packer, from);
-            (Self { packer, snapshot }, next)
+            let mut corrupt = None;
+            let next = pack_messages_checked(&snapshot, &mut packer, from, &mut corrupt);
+            (Self { packer, snapshot }, next, corrupt)
         });
         packed.await
     }
@@ -86,14 +88,14 @@ impl Packing {
 
 /// Sends the snapshot, followed by an end marker or an error status.
 pub(super) async fn send_snapshot(
-    name: &str,
+    stream: &Stream,
     account: &JsAccount,
     options: &SnapshotOptions,
     packing: Packing,
 ) {
     let mut outbox = account.outbox();
     let id = natterjack_subject::names::nuid(&mut rand::random);
-    let ack_prefix = format!("$JS.SNAPSHOT.ACK.{name}.{id}");
+    let ack_prefix = format!("$JS.SNAPSHOT.ACK.{}.{id}", stream.name);
     let window = Arc::new(Window::default());
     let sub = Sub::service(
         format!("{ack_prefix}.>").as_bytes(),
@@ -114,7 +116,7 @@ pub(super) async fn send_snapshot(
         index: 0,
         buffer: Vec::new(),
     };
-    match sender.send_archive(packing).await {
+    match sender.send_archive(stream, packing).await {
         Ok(()) => sender.finish(),
         Err(status) => {
             let block = format!("NATS/1.0 {status}\r\n\r\n");
@@ -155,11 +157,25 @@ impl ChunkSender<'_> {
     }
 
     /// Packs and sends the archive in full chunks. The remainder stays in `buffer`.
-    async fn send_archive(&mut self, mut packing: Packing) -> Result<(), &'static str> {
+    async fn send_archive(&mut self, stream: &Stream, mut packing: Packing) -> Result<(), &'static str> {
         let mut from = Some(packing.snapshot.state().first_seq);
         while let Some(seq) = from {
-            let packed = packing.pack(seq).await;
-            (packing, from) = packed.map_err(|_| "500 Server Is Shutting Down")?;
+            let corrupt;
+            (packing, from, corrupt) = packing
+                .pack(seq)
+                .await
+                .map_err(|_| "500 Server Is Shutting Down")?;
+            if let Some(seq) = corrupt {
+                // Reading it marks the replica as damaged, which starts its repair.
+                stream
+                    .drive(move |_, group, _| drop(group.store().load(seq)))
+                    .await;
+            }
+            // A backup after the repair will be complete. Without other replicas, the rest is worth saving.
+            let is_incomplete = corrupt.is_some() || packing.snapshot.state().lost_msgs > 0;
+            if is_incomplete && stream.config().num_replicas > 1 {
+                return Err("500 Message Is Damaged");
+            }
             self.buffer.extend(packing.packer.take());
             self.send_full_chunks().await?;
         }

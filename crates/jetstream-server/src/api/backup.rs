@@ -63,7 +63,7 @@ impl ApiTask {
         let advisories = audit::BackupAdvisories::new(&self.account, name, request);
         advisories.snapshot_created(&mut self.outbox, &state);
         tokio::spawn(async move {
-            backup::send_snapshot(&stream.name, &account, &options, packing).await;
+            backup::send_snapshot(&stream, &account, &options, packing).await;
             let mut outbox = account.outbox();
             advisories.snapshot_complete(&mut outbox);
             outbox.dispatcher.flush();

@@ -1,10 +1,10 @@
-//! A replica catches up by snapshot while the leader has a corrupt message.
+//! Snapshots and backups of a stream whose leader has a corrupt message.
 
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, cluster, eventually, healthy, patient, run_within};
+use natterjack_tests::{Outcome, Server, cluster, eventually, healthy, patient, run_within, snapshot};
 use serde_json::json;
 
 use super::repairs::{follower, has, jetstream_folder, says, segments};
@@ -123,6 +123,23 @@ fn the_only_replica_is_copied_and_its_loss_is_reported() -> Outcome {
         configure(&servers[0], "UPDATE", 3).await?;
         converge(&servers, MESSAGES - 1).await?;
         advisories.next().await.ok_or("no advisory")?;
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_fails_until_the_replica_is_repaired() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = start(3).await?;
+        let client = servers[1].client().await?;
+        fill(&servers[0]).await?;
+        corrupt(&servers[0]).await?;
+        let error = snapshot(&client).await.err().map(|error| error.to_string());
+        assert_eq!(error.as_deref(), Some("it ended with 500"));
+        converge(&servers, MESSAGES).await?;
+        let (stream, _) = snapshot(&client).await?;
+        assert_eq!(stream["state"]["messages"], MESSAGES);
         Ok(())
     })
 }

@@ -76,8 +76,15 @@ async fn fill_plain(client: &Client, replicas: u64) -> Outcome {
     for answer in ["+ACK", "+ACK", "-NAK", "", "+ACK", "", "+ACK"] {
         use futures_util::StreamExt as _;
         let next = "$JS.API.CONSUMER.MSG.NEXT.PLAIN.WORK";
-        client.publish_with_reply(next, "taken", "".into()).await?;
-        let message = inbox.next().await.ok_or("no message")?;
+        // A nats-server cluster may confirm a consumer before this server has its subscription. The test has a deadline.
+        let message = loop {
+            client.publish_with_reply(next, "taken", "".into()).await?;
+            let message = inbox.next().await.ok_or("no message")?;
+            if message.status != Some(async_nats::StatusCode::NO_RESPONDERS) {
+                break message;
+            }
+        };
+        assert_eq!(message.status, None, "{message:?}");
         if !answer.is_empty() {
             let reply = message.reply.ok_or("no reply")?;
             client.request(reply, answer.into()).await?;

@@ -14,7 +14,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::archive::Packer;
-use natterjack_jetstream::{Effects as _, pack_messages_checked};
+use natterjack_jetstream::{Effects as _, pack_messages};
 use natterjack_store::{Seq, Snapshot};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
@@ -74,13 +74,12 @@ pub(super) struct Packing {
 
 impl Packing {
     /// Packs the next messages starting at `from`, on a blocking thread since it reads from disk. Returns the sequence
-    /// to continue at, and a corrupt message that was skipped.
-    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>, Option<Seq>), JoinError> {
+    /// to continue at, if any.
+    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>), JoinError> {
         let packed = tokio::task::spawn_blocking(move || {
             let Self { mut packer, snapshot } = self;
-            let mut corrupt = None;
-            let next = pack_messages_checked(&snapshot, &mut packer, from, &mut corrupt);
-            (Self { packer, snapshot }, next, corrupt)
+            let next = pack_messages(&snapshot, &mut packer, from);
+            (Self { packer, snapshot }, next)
         });
         packed.await
     }
@@ -160,11 +159,9 @@ impl ChunkSender<'_> {
     async fn send_archive(&mut self, stream: &Stream, mut packing: Packing) -> Result<(), &'static str> {
         let mut from = Some(packing.snapshot.state().first_seq);
         while let Some(seq) = from {
-            let corrupt;
-            (packing, from, corrupt) = packing
-                .pack(seq)
-                .await
-                .map_err(|_| "500 Server Is Shutting Down")?;
+            let packed = packing.pack(seq).await;
+            (packing, from) = packed.map_err(|_| "500 Server Is Shutting Down")?;
+            let corrupt = packing.snapshot.corrupt();
             if let Some(seq) = corrupt {
                 // Reading it marks the replica as damaged, which starts its repair.
                 stream

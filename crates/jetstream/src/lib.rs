@@ -33,7 +33,7 @@ pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
     Admitted, ConsumerView, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer, Outcome,
-    Proposal, StreamGroup, Ticket, check_form, pack_messages, pack_messages_checked,
+    Proposal, StreamGroup, Ticket, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
 

@@ -131,22 +131,14 @@ pub fn pin(group: &mut StreamGroup, applied_state: &AppliedState, have: Seq) -> 
 /// Reads the chunk that starts at sequence `from`. Skips corrupt messages, which the store reports itself.
 #[must_use]
 pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
-    read_checked(snapshot, from).0
-}
-
-/// Like [`read`], and also returns the first corrupt message that was skipped.
-#[doc(hidden)]
-#[must_use]
-pub fn read_checked(snapshot: &Snapshot, from: Seq) -> (Chunk, Option<Seq>) {
     let (mut chunk, mut batch, mut bytes) = (Chunk::default(), BatchBuilder::default(), 0);
-    let (mut next_seq, mut corrupt) = (Seq(0), None);
+    let mut next_seq = Seq(0);
     snapshot.scan(from, &mut |seq, message| {
         if bytes >= CHUNK_BYTES {
             chunk.next = seq.0;
             return ControlFlow::Break(());
         }
         let Ok(message) = message else {
-            corrupt.get_or_insert(seq);
             return ControlFlow::Continue(());
         };
         let record = message.record();
@@ -170,7 +162,7 @@ pub fn read_checked(snapshot: &Snapshot, from: Seq) -> (Chunk, Option<Seq>) {
     if !batch.is_empty() {
         chunk.runs.push(run(batch.finish()));
     }
-    (chunk, corrupt)
+    chunk
 }
 
 fn run(batch: Batch) -> Run {

@@ -91,8 +91,8 @@ impl Upload {
         let Some(messages) = &self.messages else {
             return Ok(Chunk::default());
         };
-        let (chunk, corrupt) = snapshot::read_checked(messages, from);
-        if let Some(seq) = corrupt.filter(|_| !self.omits_damage) {
+        let chunk = snapshot::read(messages, from);
+        if let Some(seq) = messages.corrupt().filter(|_| !self.omits_damage) {
             let group = self.group;
             return Err(ChunkError::Corrupt { group, seq });
         }

@@ -24,18 +24,7 @@ const PACK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
 /// more.
-pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, from: Seq) -> Option<Seq> {
-    pack_messages_checked(snapshot, packer, from, &mut None)
-}
-
-/// Like [`pack_messages`], and sets `corrupt` to a message that it skipped.
-#[doc(hidden)]
-pub fn pack_messages_checked(
-    snapshot: &Snapshot,
-    packer: &mut Packer,
-    mut from: Seq,
-    corrupt: &mut Option<Seq>,
-) -> Option<Seq> {
+pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) -> Option<Seq> {
     let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0);
     let mut is_full = false;
     snapshot.scan(from, &mut |seq, found| {
@@ -45,8 +34,6 @@ pub fn pack_messages_checked(
             let place = (record.ts_ns(), seq.0);
             packer.add(record.subject(), place, record.headers(), record.payload());
             bytes += record.stride();
-        } else {
-            *corrupt = Some(seq);
         }
         left -= 1;
         is_full = left == 0 || bytes >= PACK_BYTES_MAX;

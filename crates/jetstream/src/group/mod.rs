@@ -37,7 +37,7 @@ mod upstream;
 mod views;
 
 pub use admit::{Admitted, Form, check_form};
-pub use backup::{pack_messages, pack_messages_checked};
+pub use backup::pack_messages;
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use views::ConsumerView;
 

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::read::spans::slot_of;
 use super::{Storage, StreamLog};
@@ -50,6 +50,7 @@ pub struct Snapshot {
     tail: Vec<Option<Bytes>>,
     erased: Arc<Erased>,
     damage: Arc<Damage>,
+    corrupt: Mutex<Option<Seq>>,
     _memory: Option<Reservation>,
 }
 
@@ -110,6 +111,7 @@ impl StreamLog {
             tail: self.tail.iter().cloned().collect(),
             erased,
             damage: Arc::clone(&self.context.damage),
+            corrupt: Mutex::default(),
             _memory: of_file.then(|| self.context.memory.reserve(bytes)),
         }
     }
@@ -145,6 +147,14 @@ impl Snapshot {
     #[must_use]
     pub fn next_erased(&self, from: Seq) -> Option<Seq> {
         self.erased.read_recursive().range(from..).next().copied()
+    }
+
+    /// The last message that a read of this snapshot found corrupt. The stream may have replaced it since, so it counts
+    /// the message as damaged only after reading it too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn corrupt(&self) -> Option<Seq> {
+        *self.corrupt.lock()
     }
 
     /// Reads a message.
@@ -224,6 +234,7 @@ impl Snapshot {
     }
 
     fn lost(&self, seq: Seq) -> LoadError {
+        *self.corrupt.lock() = Some(seq);
         self.damage.report_lost(self.group, seq);
         LoadError::Lost
     }

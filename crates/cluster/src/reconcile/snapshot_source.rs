@@ -2,12 +2,13 @@
 //!
 //! A snapshot omits damaged messages, and its receiver takes them for deleted. The sender would then repair itself from
 //! that receiver, and the two would outvote the last intact replica. So a damaged replica sends a snapshot only once no
-//! other voter can.
+//! other voter can, and then first to the voter with the most messages, which may include the damaged ones.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use natterjack_raft::member::ServerId;
+use natterjack_store::Seq;
 
 use crate::rpc::{self, ask_all};
 use crate::{LocalReplica as _, Node};
@@ -17,26 +18,37 @@ pub(super) async fn is_damaged<N: Node>(replica: &N::Replica) -> bool {
     lost.await.is_some_and(|count| count > 0)
 }
 
-/// Whether this server can send a complete snapshot of `group`, or may be able to once its replica is open.
-pub(crate) async fn may_be_intact<N: Node>(node: &N, group: u64) -> bool {
-    match node.replica(group) {
-        Some(replica) => replica.needs_snapshot().is_none() && !is_damaged::<N>(&replica).await,
-        None => node.local_id(group).is_some(),
-    }
+/// Whether this server can send a complete snapshot, or may be able to once its replica is open or has caught up.
+pub(crate) async fn may_be_intact<N: Node>(node: &N, request: rpc::MayBeIntact) -> bool {
+    let Some(replica) = node.replica(request.group) else {
+        return node.local_id(request.group).is_some();
+    };
+    let state = replica.drive(|_, stream, _| stream.store().state());
+    state.await.is_none_or(|state| {
+        // A diverged replica keeps none of its messages, and would otherwise wait for itself.
+        let is_ahead = state.last_seq.0 > request.have && !replica.has_diverged();
+        state.lost_msgs == 0 && (is_ahead || replica.needs_snapshot().is_none())
+    })
 }
 
-/// Fails unless every other voter has confirmed that it has no intact replica, or was removed from the cluster.
+/// Fails unless every other voter has confirmed that it has no intact replica, or was removed from the cluster. The
+/// snapshot's receiver has the messages up to `have`.
 pub(super) async fn require_no_intact_peer<N: Node>(
     node: &N,
     group: u64,
     replica: &N::Replica,
+    have: Seq,
 ) -> io::Result<()> {
+    let Some(member) = replica.member() else {
+        return Err(io::Error::other("the peer's replica is suspended"));
+    };
     let cluster = node.meta().status().members.all();
-    let voters = replica.raft_status().members.voters.into_iter().flatten();
+    let voters = member.status().members.voters.into_iter().flatten();
     let others: BTreeSet<ServerId> = voters
         .filter(|id| *id != node.me() && cluster.contains(id))
         .collect();
-    let replies = ask_all(node, &(&others & &node.online()), &rpc::MayBeIntact { group }).await;
+    let request = rpc::MayBeIntact { group, have: have.0 };
+    let replies = ask_all(node, &(&others & &node.online()), &request).await;
     if others.iter().all(|id| replies.get(id) == Some(&false)) {
         return Ok(());
     }

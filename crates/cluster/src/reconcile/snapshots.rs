@@ -202,7 +202,7 @@ async fn start_upload<N: Node>(node: &N, request: &Request) -> io::Result<Upload
         Some(replica) => {
             omits_damage = !request.must_be_intact && is_damaged::<N>(&replica).await;
             if omits_damage {
-                require_no_intact_peer(node, group, &replica).await?;
+                require_no_intact_peer(node, group, &replica, have).await?;
             }
             let pinned = replica.drive(move |driver, stream, _| driver.snapshot(stream, have, !omits_damage));
             pinned.await.flatten()

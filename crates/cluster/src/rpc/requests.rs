@@ -48,8 +48,9 @@ requests! {
     /// Describes the server's replica of a stream, once it has applied meta entry `placed`. Returns `None` while the
     /// replica is in transition.
     pub Inspect = "Inspect" { group: u64, placed: u64 } -> Option<LocalCopy>;
-    /// Returns whether the server may have a replica of the stream that is undamaged and needs no snapshot.
-    pub MayBeIntact = "MayBeIntact" { group: u64 } -> bool;
+    /// Returns whether the server may have an undamaged replica of the stream. One that needs a snapshot counts only if
+    /// it has messages after sequence `have`.
+    pub MayBeIntact = "MayBeIntact" { group: u64, have: u64 } -> bool;
     /// Notifies the server that a stream continues in `epoch`, from a log that ends at this term and index.
     pub AcceptEpoch = "AcceptEpoch" { group: u64, epoch: u64, last: (u64, u64) } -> ();
     /// Notifies the server that an operator has removed these offline servers from a stream.
@@ -85,7 +86,7 @@ pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io:
         LeadsWithout(r) => members_if_leader(node, r.group).is_some_and(|members| !members.all().contains(&from)),
         Voters(r) => members_if_leader(node, r.group).map(|members| members.voters.into_iter().flatten().collect()),
         Inspect(r) => recovery::inspect(node, r).await,
-        MayBeIntact(r) => snapshot_source::may_be_intact(node, r.group).await,
+        MayBeIntact(r) => snapshot_source::may_be_intact(node, r).await,
         AcceptEpoch(r) => recovery::accept_epoch(node, &r),
         Abandon(r) => recovery::abandon(node, r),
         Recreate(r) => repair::recreate(node, r).await,
@@ -145,7 +146,7 @@ mod tests {
     #[test]
     fn later_requests_keep_their_wire_format() {
         round_trip::<Evacuated>(r#""Evacuated""#);
-        round_trip::<MayBeIntact>(r#"{"MayBeIntact":{"group":1}}"#);
+        round_trip::<MayBeIntact>(r#"{"MayBeIntact":{"group":1,"have":2}}"#);
         round_trip::<TakesReplicas>(r#""TakesReplicas""#);
         round_trip::<Inspect>(r#"{"Inspect":{"group":1,"placed":2}}"#);
         round_trip::<AcceptEpoch>(r#"{"AcceptEpoch":{"group":1,"epoch":2,"last":[3,4]}}"#);

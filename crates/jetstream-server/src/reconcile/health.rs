@@ -84,7 +84,9 @@ impl ReplicaHealth<'_> {
             && self.local_replicas.are_intact()
         {
             jetstream.store.mark_repaired(reports);
-            tracing::info!("JetStream finished repair: all damaged data was recovered from other servers");
+            tracing::info!(
+                "JetStream finished repair: all damaged replicas were restored from other servers"
+            );
         }
     }
 }

@@ -36,8 +36,17 @@ async fn start(replicas: usize) -> Outcome<Vec<Server>> {
 
 /// Stores the marker, and then enough to purge it from the log.
 async fn fill(server: &Server) -> Outcome {
+    store_marker(server).await?;
+    store_filler(server).await
+}
+
+async fn store_marker(server: &Server) -> Outcome {
+    patient::store(&server.jetstream().await?, "s.marker", vec![MARKER.into()]).await?;
+    Ok(())
+}
+
+async fn store_filler(server: &Server) -> Outcome {
     let jetstream = server.jetstream().await?;
-    patient::store(&jetstream, "s.marker", vec![MARKER.into()]).await?;
     for _ in 0..300 {
         patient::store(&jetstream, "s.filler", vec![vec![7; 512 * 1024].into()]).await?;
     }
@@ -101,6 +110,28 @@ fn catch_up_waits_for_the_offline_intact_replica() -> Outcome {
         servers[1].interrupt().await?;
         fill(&servers[0]).await?;
         servers[2].interrupt().await?;
+        servers[0].interrupt().await?;
+        corrupt(&servers[0]).await?;
+        servers[0].restart().await?;
+        servers[1].restart().await?;
+        says(&servers[1], "another replica may still have them").await?;
+        servers[2].restart().await?;
+        converge(&servers, MESSAGES).await
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lagging_replica_supplies_the_message() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = start(3).await?;
+        store_marker(&servers[0]).await?;
+        has(&servers[1], 1).await?;
+        healthy(&servers[1]).await?;
+        servers[1].interrupt().await?;
+        store_filler(&servers[0]).await?;
+        servers[2].kill().await?;
+        std::fs::remove_dir_all(jetstream_folder(&servers[2]))?;
         servers[0].interrupt().await?;
         corrupt(&servers[0]).await?;
         servers[0].restart().await?;

@@ -71,19 +71,18 @@ async fn fill_plain(client: &Client, replicas: u64) -> Outcome {
         "filter_subject": "p.1", "num_replicas": replicas});
     let request = json!({"stream_name": "PLAIN", "config": config});
     ask(client, "CONSUMER.CREATE.PLAIN.WORK", request).await?;
-    let mut inbox = client.subscribe("taken").await?;
+    let inbox = tokio::sync::Mutex::new(client.subscribe("taken").await?);
     client.flush().await?;
     for answer in ["+ACK", "+ACK", "-NAK", "", "+ACK", "", "+ACK"] {
-        use futures_util::StreamExt as _;
-        let next = "$JS.API.CONSUMER.MSG.NEXT.PLAIN.WORK";
-        // A nats-server cluster may confirm a consumer before this server has its subscription. The test has a deadline.
-        let message = loop {
+        // A nats-server cluster may confirm a consumer before this server has its subscription.
+        let message = eventually("a responder", LIMIT, || async {
+            use futures_util::StreamExt as _;
+            let next = "$JS.API.CONSUMER.MSG.NEXT.PLAIN.WORK";
             client.publish_with_reply(next, "taken", "".into()).await?;
-            let message = inbox.next().await.ok_or("no message")?;
-            if message.status != Some(async_nats::StatusCode::NO_RESPONDERS) {
-                break message;
-            }
-        };
+            let message = inbox.lock().await.next().await.ok_or("no message")?;
+            Ok((message.status != Some(async_nats::StatusCode::NO_RESPONDERS)).then_some(message))
+        })
+        .await?;
         assert_eq!(message.status, None, "{message:?}");
         if !answer.is_empty() {
             let reply = message.reply.ok_or("no reply")?;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt as _;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -16,6 +16,10 @@ use crate::server::Server;
 
 /// Size of the file. It is filled beforehand, so that no sync has to record a new length.
 const FILE_BYTES: usize = 16 << 20;
+/// A sync that takes this long is a stall.
+const STALL: Duration = Duration::from_millis(20);
+/// Longest wait for the end of stalls, as a multiple of a case's duration.
+const WAIT_SPANS_MAX: u32 = 15;
 
 fn filled_file() -> Result<File> {
     let mut file = tempfile::tempfile()?;
@@ -30,6 +34,22 @@ fn filled_file() -> Result<File> {
 fn store(file: &File, bytes: &[u8], count: usize) -> io::Result<()> {
     file.write_all_at(bytes, (count * bytes.len() % FILE_BYTES) as u64)?;
     file.sync_data()
+}
+
+/// Waits until no sync has stalled for the duration of a case. A virtual disk can stall for seconds after the bulk writes
+/// of an earlier case. A disk that keeps stalling is measured as it is.
+pub(super) fn wait_until_idle(load: &Load) -> Result<()> {
+    let (file, start) = (tempfile::tempfile()?, Instant::now());
+    let mut last_stall = start;
+    while last_stall.elapsed() < load.span && start.elapsed() < load.span * WAIT_SPANS_MAX {
+        let since = Instant::now();
+        store(&file, &[1; 4096], 0)?;
+        if since.elapsed() >= STALL {
+            last_stall = Instant::now();
+        }
+        std::thread::sleep(STALL / 2);
+    }
+    Ok(())
 }
 
 /// Repeatedly writes and syncs `size` bytes, on the file system that holds the servers' stores.

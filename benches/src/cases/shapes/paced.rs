@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::client::Client;
 use super::{create_consumer, create_stream, join, noise, settled, when_ready};
-use crate::cases::Load;
+use crate::cases::{Load, disk};
 use crate::meter::Sample;
 use crate::server::Server;
 
@@ -47,6 +47,7 @@ impl Stamp {
 
 /// Publishes `rate` messages a second, which a pull consumer on the next server reads and acknowledges.
 pub(super) fn deliver(server: &Server, load: &Load, rate: u32) -> Result<Sample> {
+    disk::wait_until_idle(load)?;
     let (mut publisher, mut reader) = (Client::connect(server, 0, 0)?, Client::connect(server, 1, 1)?);
     create_stream(server, &mut publisher, "S", &json!({"max_bytes": STREAM_BYTES}))?;
     create_consumer(server, &mut reader)?;

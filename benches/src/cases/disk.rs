@@ -36,8 +36,8 @@ fn store(file: &File, bytes: &[u8], count: usize) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Waits until no sync has stalled for the duration of a case. A virtual disk can stall for seconds after the bulk writes
-/// of an earlier case. A disk that keeps stalling is measured as it is.
+/// Waits until syncs have been fast for `load.span`, since a virtual disk can stall for seconds after an earlier case's
+/// bulk writes. A timeout is not an error: the case then runs anyway.
 pub(super) fn wait_until_idle(load: &Load) -> Result<()> {
     let (file, start) = (tempfile::tempfile()?, Instant::now());
     let mut last_stall = start;

@@ -2,7 +2,8 @@
 //!
 //! A snapshot omits damaged messages, and its receiver takes them for deleted. The sender would then repair itself from
 //! that receiver, and the two would outvote the last intact replica. So a damaged replica sends a snapshot only once no
-//! other voter can, and then first to the voter with the most messages, which may include the damaged ones.
+//! other voter can. It serves the voter with the highest last sequence first, since that voter may have intact copies
+//! of the damaged messages.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,7 +26,7 @@ pub(crate) async fn may_be_intact<N: Node>(node: &N, request: rpc::MayBeIntact) 
     };
     let state = replica.drive(|_, stream, _| stream.store().state());
     state.await.is_none_or(|state| {
-        // A diverged replica keeps none of its messages, and would otherwise wait for itself.
+        // A diverged replica requests all messages (`have` is 0). Counting it as ahead would block its own request.
         let is_ahead = state.last_seq.0 > request.have && !replica.has_diverged();
         state.lost_msgs == 0 && (is_ahead || replica.needs_snapshot().is_none())
     })

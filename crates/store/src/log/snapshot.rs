@@ -149,8 +149,8 @@ impl Snapshot {
         self.erased.read_recursive().range(from..).next().copied()
     }
 
-    /// The last message that a read of this snapshot found corrupt. The stream may have replaced it since, so it counts
-    /// the message as damaged only after reading it too.
+    /// Sequence of the last corrupt message that was read from this snapshot. Such a read does not mark the stream as
+    /// damaged, because the message may have been repaired since. Load it from the stream to do that.
     #[doc(hidden)]
     #[must_use]
     pub fn corrupt(&self) -> Option<Seq> {

@@ -74,7 +74,7 @@ async fn fill_plain(client: &Client, replicas: u64) -> Outcome {
     let inbox = tokio::sync::Mutex::new(client.subscribe("taken").await?);
     client.flush().await?;
     for answer in ["+ACK", "+ACK", "-NAK", "", "+ACK", "", "+ACK"] {
-        // A nats-server cluster may confirm a consumer before this server has its subscription.
+        // In a nats-server cluster, interest in a new consumer's pull subject may not have propagated yet.
         let message = eventually("a responder", LIMIT, || async {
             use futures_util::StreamExt as _;
             let next = "$JS.API.CONSUMER.MSG.NEXT.PLAIN.WORK";

@@ -381,7 +381,7 @@ impl StreamGroup {
             keep,
         };
         // As on nats-server, consumers send advisories for a purge that removes exactly one message.
-        let removes_one = keep > 0 && self.stream.store.state().msgs == keep + 1;
+        let removes_one = keep > 0 && self.stream.store.state().msgs.checked_sub(keep) == Some(1);
         let mut removed =
             RemovedMessages::new(!self.skips_consumer_events() && (purge.filter.is_some() || removes_one));
         let count = self.stream.store.purge(&purge, &mut removed);

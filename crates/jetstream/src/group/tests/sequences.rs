@@ -29,7 +29,7 @@ enum Step {
     Purge {
         subject: Option<u8>,
         up_to: u8,
-        keep: u8,
+        keep: u64,
     },
     Delete {
         seq: u8,
@@ -54,7 +54,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (subject.clone(), 0u8..20).prop_map(|(subject, last)| Step::Expect { subject, last }),
         1 => (subject.clone(), any::<bool>()).prop_map(|(subject, all)| Step::Rollup { subject, all }),
         2 => subject.clone().prop_map(|subject| Step::PublishWithTtl { subject }),
-        1 => (proptest::option::of(subject), 0u8..30, 0u8..3)
+        1 => (proptest::option::of(subject), 0u8..30, prop_oneof![5 => 0u64..3, 1 => Just(u64::MAX)])
             .prop_map(|(subject, up_to, keep)| Step::Purge { subject, up_to, keep }),
         2 => (0u8..30).prop_map(|seq| Step::Delete { seq }),
         1 => (0u8..12, 0u8..4).prop_map(|(msgs, per_subject)| Step::Limits { msgs, per_subject }),
@@ -177,7 +177,7 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
         Step::Purge { subject, up_to, keep } => {
             // The API allows only one of `up_to` and `keep`.
             let (up_to, keep) = if up_to > 0 { (up_to, 0) } else { (0, keep) };
-            let (up_to, keep) = (u64::from(up_to), u64::from(keep));
+            let up_to = u64::from(up_to);
             let filter = subject.map(name).unwrap_or_default();
             world.command(Command::Purge { filter, up_to, keep });
             model.purge(subject, up_to, keep);

@@ -30,6 +30,8 @@ pub mod fuzz;
 pub mod index;
 pub mod matches;
 pub mod names;
+#[doc(hidden)]
+pub mod routable;
 pub mod subject;
 pub mod sublist;
 pub mod token;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use natterjack_subject::{collides, is_literal, is_subset, is_valid_publish, is_valid_subject};
+use natterjack_subject::routable::Routable;
+use natterjack_subject::{collides, is_literal, is_subset, is_valid_subject};
 
 use super::export::find_export;
 use super::transform::{
@@ -83,7 +84,7 @@ fn add_export(accounts: &mut Accounts, owner: &str, export: &Export, errors: &mu
         return;
     }
     let latency = export.latency.as_ref();
-    if let Some(latency) = latency.filter(|latency| !is_valid_publish(latency.subject.as_bytes())) {
+    if let Some(latency) = latency.filter(|latency| Routable::literal(&latency.subject).is_err()) {
         errors.push(format!(
             "Error adding service latency sampling for {:?} on subject {:?}: invalid publish subject",
             export.subject, latency.subject

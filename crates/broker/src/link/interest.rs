@@ -3,12 +3,13 @@
 
 use std::collections::HashMap;
 
-use natterjack_proto::route::{self, Sender};
+use natterjack_proto::route::Sender;
 
 use super::send_protocol;
 use crate::conn::Conn;
 use crate::login::callout;
 use crate::router::imports::ImportTarget;
+use crate::router::lines;
 use crate::router::sub::{Sub, Target};
 
 /// Prefix of system subjects, whose services are local to a server by default.
@@ -105,12 +106,10 @@ pub(super) fn announce(conn: &Conn, sender: Sender<'_>, key: &InterestKey, count
     let (subject, queue) = (&*key.subject, key.queue.as_deref());
     // The margin fits the verb, an account key and a short queue name.
     let mut line = Vec::with_capacity(subject.len() + 96);
-    if count > 0 {
-        route::sub(&mut line, sender, subject, queue.map(|queue| (queue, count)));
-    } else {
-        route::unsub(&mut line, sender, subject, queue);
+    match lines::interest(&mut line, sender, subject, queue, count) {
+        Ok(()) => send_protocol(conn, &line),
+        Err(refusal) => refusal.log(conn, &line),
     }
-    send_protocol(conn, &line);
 }
 
 /// Whether the local subscription `sub` is announced to other servers.

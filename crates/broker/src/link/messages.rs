@@ -5,9 +5,10 @@ use std::cell::Cell;
 use bytes::Bytes;
 use natterjack_auth::{Rule, SubjectRules};
 use natterjack_net::socket::write::{LINE_END, Parts, Queued};
-use natterjack_proto::route::{self, Forwarded, Interest, Sender, SubjectPermission};
+use natterjack_proto::route::{Forwarded, Interest, Sender, SubjectPermission};
 
 use crate::conn::Conn;
+use crate::router::lines::{self, MessageHead};
 use crate::router::message::{Routed, Via};
 
 /// Prefix of JetStream ack subjects.
@@ -20,6 +21,7 @@ thread_local! {
 
 /// Queues `message` on `conn` for the remote subscribers of `to`, and for one member of each queue group in `queues`,
 /// where each name is followed by a space. Returns whether the caller must flush, and whether producers should stall.
+/// A message that the link cannot carry is dropped and logged.
 pub(crate) fn forward(
     conn: &Conn,
     sender: Sender<'_>,
@@ -41,7 +43,17 @@ pub(crate) fn forward(
         len if conn.headers() => (Some(len), message.body, message.shared),
         _ => (None, message.payload(), None),
     };
-    route::message_head(&mut head, sender, to, reply, queues, headers, body.len());
+    let arguments = MessageHead {
+        subject: to,
+        reply,
+        queues,
+        headers_len: headers,
+        total: body.len(),
+    };
+    if let Err(refusal) = lines::message(&mut head, sender, &arguments) {
+        refusal.log(conn, &head);
+        return (Queued::AlreadyClaimed, false);
+    }
     let queued = conn.outbound.queue_message(&Parts {
         head: &head,
         sid: b"",

@@ -6,6 +6,7 @@ mod gateways;
 mod imported_copy;
 pub(crate) mod imports;
 pub(crate) mod latency;
+pub(crate) mod lines;
 pub mod message;
 pub mod no_responders;
 mod publish_limits;
@@ -21,6 +22,7 @@ use natterjack_auth::access::Action;
 use natterjack_jsapi::extensions::publish_limits::creates_consumers;
 use natterjack_net::socket::write::{LINE_END, Parts, Queued};
 use natterjack_proto::encode;
+use natterjack_subject::routable::is_argument;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
 use crate::conn::{CloseReason, Conn};
@@ -32,6 +34,7 @@ use crate::mqtt::subscriber::Subscriber;
 use dispatcher::Dispatcher;
 use imported_copy::ImportedCopy;
 use imports::ImportedMessage;
+use lines::Refusal;
 use message::Routed;
 use publish_limits::LimitedRequest;
 use sub::{Sub, SubRef, Target};
@@ -48,6 +51,8 @@ pub(crate) struct Encoded {
     head: Vec<u8>,
     tail: Vec<u8>,
     with_headers: Option<bool>,
+    /// Whether the subject and the reply each stay one argument in `head` and `tail`.
+    is_well_formed: bool,
     /// Other servers that get the message.
     remote_receivers: Vec<RemoteReceiver>,
     /// The message under its subject in an importing account.
@@ -115,6 +120,10 @@ impl Encoded {
             return;
         }
         self.with_headers = Some(with_headers);
+        self.is_well_formed = is_argument(message.subject)
+            && message
+                .reply
+                .is_none_or(|reply| reply.is_empty() || is_argument(reply));
         self.head.clear();
         self.tail.clear();
         encode::msg_head(&mut self.head, message.subject, with_headers);
@@ -487,6 +496,11 @@ impl Dispatcher {
         }
         let with_headers = message.headers_len > 0 && conn.headers();
         encoded.encode(message, with_headers);
+        if !encoded.is_well_formed {
+            // Counts as sent, so that a consumer moves on to its other messages.
+            Refusal::Separator.log(conn, &encoded.head);
+            return Ok(());
+        }
         let parts = Parts {
             head: &encoded.head,
             sid: &sub.sid,

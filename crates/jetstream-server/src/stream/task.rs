@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::no_responders;
+use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking, yield_now};
@@ -91,6 +92,14 @@ pub(crate) struct StreamTask {
 
 impl StreamTask {
     pub(crate) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
+        if let Err(error) = check_texts(group.stream().config()) {
+            tracing::error!(
+                "Stream '{} > {}' has a source, subject or transform that is disabled until an update corrects it: {:?}",
+                stream.account,
+                stream.name,
+                error.description
+            );
+        }
         let is_follower = matches!(log, Log::Member(_));
         stream.is_lagging.store(is_follower, Ordering::Relaxed);
         outbox.moved_pulls = is_follower.then(Vec::new);

@@ -10,9 +10,11 @@ use natterjack_jsapi::{ApiError, Nanos, errors, headers, json};
 use natterjack_store::record::encode;
 use natterjack_store::{Message, NewRecord, Seq};
 use natterjack_subject::names::random_name;
+use natterjack_subject::routable::Routable;
 
 use super::durable::HEARTBEAT_NS;
 use super::{PageRequest, SourcingStream, Start};
+use crate::stream::config::texts::check_origin;
 use crate::stream::{open_headers, push_header, value};
 
 /// Time after which the origin deletes a consumer without subscriber, nanoseconds.
@@ -114,10 +116,10 @@ fn request_headers(level: ApiLevel, identity: &str) -> Vec<u8> {
     lines.into_bytes()
 }
 
-/// Builds the request that deletes the consumer of a source; `None` for a preconfigured one.
+/// Builds the request that deletes the consumer of a source; `None` for a preconfigured one, or a disabled source.
 #[must_use]
 pub fn removal(source: &StreamSource, is_mirror: bool, sourcing: SourcingStream<'_>) -> Option<Request> {
-    if source.consumer.is_some() {
+    if source.consumer.is_some() || check_origin(source, is_mirror).is_err() {
         return None;
     }
     let name = sourcing.consumer_name(source, is_mirror);
@@ -330,8 +332,10 @@ impl RemoteSource {
         if !reply.is_empty() {
             return SourceEvent::Flow(reply.to_vec());
         }
-        if let Some(stalled) = value(block, headers::CONSUMER_STALLED) {
-            return SourceEvent::Flow(stalled.to_vec());
+        if let Some(stalled) = value(block, headers::CONSUMER_STALLED)
+            && let Ok(stalled) = Routable::literal(stalled)
+        {
+            return SourceEvent::Flow(stalled.as_bytes().to_vec());
         }
         let number = |name| std::str::from_utf8(value(block, name)?).ok()?.parse::<u64>().ok();
         let last_consumer = number(headers::LAST_CONSUMER);

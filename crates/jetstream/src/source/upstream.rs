@@ -8,6 +8,7 @@ use natterjack_subject::{Filter, FilterSet};
 
 use super::index_name;
 use crate::clock::Now;
+use crate::stream::config::texts::check_origin;
 
 /// First delay before a missing origin is tried again, nanoseconds.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
@@ -106,6 +107,8 @@ pub(crate) struct Upstream {
     pub(crate) resumed: u64,
     lag: u64,
     last_seen_ns: Option<u64>,
+    /// Why a stored origin is never read: its configuration has text that cannot be routed.
+    disabled: Option<ApiError>,
     error: Option<ApiError>,
     failures: u32,
     retry_at: u64,
@@ -136,6 +139,7 @@ impl Upstream {
         };
         Self {
             key: index_name(&config),
+            disabled: check_origin(&config, is_mirror).err(),
             config,
             is_mirror,
             filters,
@@ -154,6 +158,9 @@ impl Upstream {
 
     /// Returns the next request, or how long to wait before a retry.
     pub(crate) fn next_step(&self, now: Now) -> Next {
+        if self.disabled.is_some() {
+            return Next::Wait(RETRY_DELAY_MAX_NS);
+        }
         if self.retry_at > now.mono_ns {
             return Next::Wait(self.retry_at - now.mono_ns);
         }
@@ -271,7 +278,11 @@ impl Upstream {
             lag: self.lag,
             seq: if self.is_mirror { 0 } else { self.last_stored },
             active: Nanos(self.last_seen_ns.map_or(-1, since)),
-            error: self.error.as_ref().map(ApiErrorJson::from),
+            error: self
+                .disabled
+                .as_ref()
+                .or(self.error.as_ref())
+                .map(ApiErrorJson::from),
             // nats-server shows a mirror's filter only after the first request.
             filter_subject: if self.is_mirror && self.last_seen_ns.is_none() && self.error.is_none() {
                 String::new()
@@ -363,6 +374,13 @@ mod tests {
             start(&upstream, Now::at(2 + RETRY_DELAY_NS)),
             Some(Start::Time(1_000))
         );
+    }
+
+    #[test]
+    fn a_stored_origin_with_unroutable_text_is_disabled() {
+        let upstream = Upstream::new(source("a\r\nb"), false, Position::default());
+        assert_eq!(start(&upstream, Now::at(0)), None);
+        assert_eq!(upstream.info(Now::at(0)).error.map(|e| e.err_code), Some(10049));
     }
 
     #[test]

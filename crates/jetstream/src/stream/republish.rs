@@ -4,7 +4,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers;
 use natterjack_jsapi::subjects::is_reserved_destination;
 use natterjack_store::{RecordView, Seq};
-use natterjack_subject::is_valid_publish;
+use natterjack_subject::routable::Routable;
 
 use super::Stream;
 use super::header_block::{open_headers, push_header};
@@ -18,9 +18,10 @@ impl Stream {
         let Some(subject) = transform.apply(record.subject(), &mut || random) else {
             return;
         };
-        if !is_valid_publish(&subject) || is_reserved_destination(&subject) {
-            return;
-        }
+        let subject = match Routable::literal(&subject) {
+            Ok(subject) if !is_reserved_destination(subject.as_bytes()) => subject,
+            _ => return,
+        };
         let headers_only = self.config.republish.as_ref().is_some_and(|r| r.headers_only);
         let mut block = Vec::with_capacity(record.headers().len() + 192);
         open_headers(&mut block, record.headers());
@@ -46,6 +47,6 @@ impl Stream {
         }
         block.extend_from_slice(b"\r\n");
         let payload = if headers_only { &[][..] } else { record.payload() };
-        fx.send(&subject, None, &block, payload);
+        fx.send(subject.as_bytes(), None, &block, payload);
     }
 }

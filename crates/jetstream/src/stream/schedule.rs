@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_cron::{self as cron, BadSchedule};
 use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_store::{BatchBuilder, LoadError, Message, RecordView, Seq, flags};
-use natterjack_subject::{is_valid_literal, matches};
+use natterjack_subject::matches;
+use natterjack_subject::routable::Routable;
 
 use super::Stream;
 use super::header_block::{header, open_headers, parse_ttl, push_header, remove_where, set_header, value};
@@ -149,7 +150,7 @@ impl Stream {
                 .iter()
                 .any(|own| matches(subject, own.as_bytes()))
         };
-        let other = |subject: &[u8]| is_valid_literal(subject) && subject != message.subject;
+        let other = |subject: &[u8]| Routable::literal(subject).is_ok() && subject != message.subject;
         let target = value(block, headers::SCHEDULE_TARGET).unwrap_or_default();
         let source = value(block, headers::SCHEDULE_SOURCE);
         if !other(target) {
@@ -180,7 +181,9 @@ impl Stream {
         let next = value(message.headers, headers::SCHEDULE_NEXT);
         match (scheduler, next) {
             (None, None) => Ok(()),
-            (Some(scheduler), Some(PURGE)) if is_valid_literal(scheduler) && scheduler != message.subject => {
+            (Some(scheduler), Some(PURGE))
+                if Routable::literal(scheduler).is_ok() && scheduler != message.subject =>
+            {
                 if !self.config.allow_msg_schedules {
                     return Err(errors::MESSAGE_SCHEDULES_DISABLED);
                 }
@@ -285,7 +288,7 @@ impl Stream {
         let block = generated_headers(&schedule, source.as_ref(), next);
         let content = source.as_ref().unwrap_or(&schedule);
         let target = value(schedule.headers(), headers::SCHEDULE_TARGET).unwrap_or_default();
-        if !is_valid_literal(target) || self.config.sealed {
+        if Routable::literal(target).is_err() || self.config.sealed {
             return true;
         }
         // The message is a publish like any other: it is transformed, and counts against all limits.

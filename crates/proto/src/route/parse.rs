@@ -192,13 +192,28 @@ const VERBS: [(&[u8], Verb); 15] = [
     (b"-ERR ", Verb::Err),
 ];
 
+/// The separators of the client protocol. Any other byte, such as a form feed, can be part of a client's subject.
 const fn is_blank(byte: u8) -> bool {
-    matches!(byte, b' ' | b'\t')
+    matches!(byte, b' ' | b'\t' | b'\r')
+}
+
+fn trim(mut text: &[u8]) -> &[u8] {
+    while let [first, rest @ ..] = text
+        && is_blank(*first)
+    {
+        text = rest;
+    }
+    while let [rest @ .., last] = text
+        && is_blank(*last)
+    {
+        text = rest;
+    }
+    text
 }
 
 /// Removes and returns the first word of `rest`.
 fn take_first_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let text = rest.trim_ascii_start();
+    let text = trim(rest);
     let end = text.iter().position(|b| is_blank(*b)).unwrap_or(text.len());
     let (word, left) = text.split_at(end);
     *rest = left;
@@ -207,7 +222,7 @@ fn take_first_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Removes and returns the last word of `rest`.
 fn take_last_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let text = rest.trim_ascii_end();
+    let text = trim(rest);
     let begin = text.iter().rposition(|b| is_blank(*b)).map_or(0, |at| at + 1);
     let (left, word) = text.split_at(begin);
     *rest = left;
@@ -243,7 +258,7 @@ impl RouteParser {
             }
             return Step::Incomplete { needed: None };
         };
-        let line = rest[..newline].trim_ascii();
+        let line = trim(&rest[..newline]);
         let len = word.len() + newline + 1;
         let op = match *verb {
             Verb::Ping => Some(RouteOp::Ping),
@@ -310,7 +325,7 @@ impl RouteParser {
             (Some(_), true) => size(take_first_word(&mut line))?,
             _ => 1,
         };
-        line.trim_ascii().is_empty().then_some(Interest {
+        trim(line).is_empty().then_some(Interest {
             origin,
             account,
             subject,
@@ -335,9 +350,9 @@ impl RouteParser {
         let mut rest = line;
         let (reply, queues) = match take_first_word(&mut rest) {
             None => (None, Queues::default()),
-            Some(word) if rest.trim_ascii().is_empty() => (Some(word), Queues::default()),
-            Some(b"+") => (Some(take_first_word(&mut rest)?), Queues(rest.trim_ascii())),
-            Some(b"|") => (None, Queues(rest.trim_ascii())),
+            Some(word) if trim(rest).is_empty() => (Some(word), Queues::default()),
+            Some(b"+") => (Some(take_first_word(&mut rest)?), Queues(trim(rest))),
+            Some(b"|") => (None, Queues(trim(rest))),
             Some(_) => return None,
         };
         let message = Forwarded {

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod bursts;
+mod hostile;
 mod placement;
 mod replicas;
 mod requests;

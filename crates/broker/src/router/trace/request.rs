@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use memchr::memmem::{self, Finder};
 use natterjack_proto::headers::{self, Headers};
-use natterjack_subject::is_valid_publish;
+use natterjack_subject::routable::Routable;
 
 use crate::router::message::Routed;
 
@@ -111,10 +111,8 @@ pub(super) fn header_map(block: &[u8]) -> BTreeMap<String, Vec<String>> {
     map
 }
 
-/// Unlike a subject from a protocol line, a header value can have white space, which would add arguments to the line that
-/// carries the event.
 pub(super) fn is_valid_dest(dest: &[u8]) -> bool {
-    std::str::from_utf8(dest).is_ok() && is_valid_publish(dest) && !dest.iter().any(u8::is_ascii_whitespace)
+    std::str::from_utf8(dest).is_ok() && Routable::literal(dest).is_ok()
 }
 
 /// Every valid destination in `block`, also those that a status or a malformed line hides from [`Request::parse`]. An

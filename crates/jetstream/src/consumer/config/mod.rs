@@ -12,7 +12,8 @@ use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name, is_res
 use natterjack_jsapi::{ApiError, Nanos, errors, versioning};
 use natterjack_ordering::loops::returns_to_consumer;
 use natterjack_subject::index::any_covered;
-use natterjack_subject::{collides, is_literal, is_valid_subject};
+use natterjack_subject::routable::Routable;
+use natterjack_subject::{collides, is_literal};
 
 use crate::limits::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX};
 use defaults::fill_defaults;
@@ -173,7 +174,7 @@ fn check_direct(config: &ConsumerConfig) -> Result<(), ApiError> {
 fn check_push(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
     let deliver = config.deliver_subject.as_bytes();
     reject_if(
-        !is_valid_subject(deliver) || is_reserved_destination(deliver),
+        Routable::filter(deliver).is_err() || is_reserved_destination(deliver),
         errors::CONSUMER_INVALID_DELIVER_SUBJECT,
     )?;
     reject_if(!is_literal(deliver), errors::CONSUMER_DELIVER_TO_WILDCARDS)?;
@@ -253,7 +254,7 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
         errors::CONSUMER_EMPTY_FILTER,
     )?;
     let list: Vec<&[u8]> = filters(config).into_iter().map(str::as_bytes).collect();
-    let invalid = list.iter().position(|filter| !is_valid_subject(filter));
+    let invalid = list.iter().position(|filter| Routable::filter(filter).is_err());
     // Like nats-server, accept filters that overlap as long as neither is a subset of the other.
     reject_if(
         any_covered(&list[..invalid.unwrap_or(list.len())]),

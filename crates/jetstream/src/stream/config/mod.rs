@@ -4,6 +4,7 @@
 mod fields;
 mod origins;
 mod subjects;
+pub(crate) mod texts;
 mod update;
 
 use natterjack_jsapi::ApiError;
@@ -14,6 +15,7 @@ use natterjack_jsapi::versioning;
 
 use crate::environment::Environment;
 
+pub use texts::check_texts;
 pub use update::check_update;
 
 #[allow(deprecated, reason = "keeps the released names")]
@@ -89,6 +91,7 @@ pub(crate) fn invalid(text: impl std::fmt::Display) -> ApiError {
 pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfig, ApiError> {
     let mut config = config.clone();
     fields::names(&config)?;
+    texts::check_lengths(&config)?;
     fields::limits(&mut config, context)?;
     fields::windows(&mut config, context)?;
     fields::features(&mut config, context)?;
@@ -106,6 +109,7 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
     if config.placement.as_ref().is_some_and(|p| !p.preferred.is_empty()) {
         return Err(invalid("preferred server not permitted in placement"));
     }
+    check_texts(&config)?;
     Ok(config)
 }
 

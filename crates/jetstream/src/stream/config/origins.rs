@@ -5,10 +5,12 @@ use std::collections::{HashSet, VecDeque};
 use natterjack_jsapi::stream::{StreamConfig, StreamSource, SubjectTransform};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::index::{SubjectIndex, any_covered, first_overlap};
+use natterjack_subject::routable::Routable;
 use natterjack_subject::token::FULL;
-use natterjack_subject::{collides, is_literal, is_valid_publish, is_valid_subject, tokens};
+use natterjack_subject::{collides, tokens};
 
 use super::subjects::check_mapping;
+use super::texts::{check_api_prefix, check_deliver_prefix};
 use super::{Context, invalid, is_asset_name};
 
 /// Local origins and external prefixes, collected for the checks that run after all sources.
@@ -79,10 +81,8 @@ fn exclusions(config: &StreamConfig) -> Result<(), ApiError> {
 /// Whether a preconfigured consumer, if any, is valid and not combined with a start or filter.
 fn is_consumer_valid(source: &StreamSource) -> bool {
     source.consumer.as_ref().is_none_or(|consumer| {
-        let deliver = consumer.deliver_subject.as_bytes();
         is_asset_name(&consumer.name)
-            && is_literal(deliver)
-            && is_valid_subject(deliver)
+            && Routable::literal(&consumer.deliver_subject).is_ok()
             && source.opt_start_seq == 0
             && source.opt_start_time.is_none()
             && source.filter_subject.is_empty()
@@ -90,7 +90,7 @@ fn is_consumer_valid(source: &StreamSource) -> bool {
 }
 
 fn bad_source(transform: &SubjectTransform) -> Option<String> {
-    let invalid = !transform.src.is_empty() && !is_valid_subject(transform.src.as_bytes());
+    let invalid = !transform.src.is_empty() && Routable::filter(&transform.src).is_err();
     invalid.then(|| format!("invalid subject {}", transform.src))
 }
 
@@ -209,9 +209,7 @@ fn prefixes(collected: &Collected<'_>) -> Result<(), ApiError> {
         .filter(|s| tokens(s.as_bytes()).next_back() == Some(FULL))
         .collect();
     for prefix in &collected.deliver_prefixes {
-        if !is_valid_publish(prefix.as_bytes()) {
-            return Err(errors::stream_invalid_external_delivery_subj(prefix));
-        }
+        check_deliver_prefix(prefix)?;
         for subject in &open {
             if collides(subject.as_bytes(), format!("{prefix}.{subject}").as_bytes()) {
                 return Err(errors::stream_external_del_prefix_overlaps(prefix, subject));
@@ -219,11 +217,7 @@ fn prefixes(collected: &Collected<'_>) -> Result<(), ApiError> {
         }
     }
     for prefix in &collected.api_prefixes {
-        if !is_valid_publish(prefix.as_bytes()) {
-            return Err(invalid(format_args!(
-                "stream external api prefix {prefix:?} must be a valid subject without wildcards"
-            )));
-        }
+        check_api_prefix(prefix)?;
         if collides(prefix.as_bytes(), b"$JS.API") {
             return Err(errors::stream_external_api_overlap(prefix, "$JS.API"));
         }

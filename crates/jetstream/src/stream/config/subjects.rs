@@ -4,9 +4,11 @@ use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{StreamConfig, SubjectTransform};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::index::first_overlap;
+use natterjack_subject::routable::Routable;
 use natterjack_subject::transform::{Transform, TransformError};
-use natterjack_subject::{collides, is_subset, is_valid_subject};
+use natterjack_subject::{collides, is_subset};
 
+use super::texts::has_blank_token;
 use super::{Context, invalid};
 
 /// API subjects that only a `no_ack` stream may capture; otherwise it would capture its own acks.
@@ -23,7 +25,7 @@ pub(super) fn check(config: &mut StreamConfig) -> Result<(), ApiError> {
     let list: Vec<&[u8]> = config.subjects.iter().map(String::as_bytes).collect();
     let overlap = first_overlap(&list);
     for (n, subject) in config.subjects.iter().enumerate() {
-        if !is_valid_subject(subject.as_bytes()) {
+        if Routable::filter(subject).is_err() {
             return Err(invalid("invalid subject"));
         }
         reserved(config, subject)?;
@@ -70,12 +72,7 @@ pub(super) fn check_mapping(transform: &SubjectTransform) -> Result<(), Transfor
     if transform.dest.is_empty() {
         return Ok(());
     }
-    let blank = |c: char| c.is_ascii_whitespace();
-    if transform
-        .dest
-        .split('.')
-        .any(|token| token.contains(blank) && !token.starts_with("{{"))
-    {
+    if has_blank_token(&transform.dest) {
         return Err(TransformError::Destination);
     }
     Transform::new(&transform.src, &transform.dest).map(drop)
@@ -84,7 +81,7 @@ pub(super) fn check_mapping(transform: &SubjectTransform) -> Result<(), Transfor
 /// Checks the stream's subject transform and republish settings.
 pub(super) fn transforms(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     if let Some(transform) = &config.subject_transform {
-        if !transform.src.is_empty() && !is_valid_subject(transform.src.as_bytes()) {
+        if !transform.src.is_empty() && Routable::filter(&transform.src).is_err() {
             return Err(errors::stream_transform_invalid_source(format_args!(
                 "invalid subject {}",
                 transform.src

@@ -161,3 +161,46 @@ fn limits_of_server_and_account_hold() {
     .unwrap();
     assert_eq!(config.duplicate_window.0, 60_000_000_000);
 }
+
+/// Every text field of a configuration that becomes a subject, with `TEXT` in its place.
+const WITH_TEXT: [&str; 14] = [
+    r#""subjects":[TEXT]"#,
+    r#""republish":{"src":"S","dest":TEXT}"#,
+    r#""republish":{"src":TEXT,"dest":"d"}"#,
+    r#""subject_transform":{"src":"S","dest":TEXT}"#,
+    r#""subject_transform":{"src":TEXT,"dest":"d"}"#,
+    r#""mirror":{"name":TEXT,"external":{"api":"x"}}"#,
+    r#""mirror":{"name":"O","filter_subject":TEXT}"#,
+    r#""sources":[{"name":TEXT}]"#,
+    r#""sources":[{"name":"O","filter_subject":TEXT}]"#,
+    r#""sources":[{"name":"O","external":{"api":TEXT}}]"#,
+    r#""sources":[{"name":"O","external":{"api":"x","deliver":TEXT}}]"#,
+    r#""sources":[{"name":"O","subject_transforms":[{"src":"a","dest":TEXT}]}]"#,
+    r#""sources":[{"name":"O","consumer":{"name":TEXT,"deliver_subject":"d"}}]"#,
+    r#""sources":[{"name":"O","consumer":{"name":"c","deliver_subject":TEXT}}]"#,
+];
+
+#[test]
+fn text_that_cannot_be_routed_is_refused_in_every_field() {
+    let environment = Environment::new("$G");
+    let context = Context {
+        environment: &environment,
+        streams: &NoStreams,
+        pedantic: false,
+    };
+    let is_accepted = |field: &str, text: &str| {
+        let body = format!(
+            r#"{{"name":"S",{}}}"#,
+            field.replace("TEXT", &format!("{text:?}"))
+        );
+        let request = json::from_request(body.as_bytes(), "StreamConfigRequest", true).unwrap();
+        check_create("S", &request, &context).is_ok()
+    };
+    let long = "x".repeat(natterjack_subject::routable::SUBJECT_LEN_MAX + 1);
+    for field in WITH_TEXT {
+        assert!(is_accepted(field, "plain"), "{field}");
+        for text in ["a b", "a\r\nPING", "{{a\r\nb", &long] {
+            assert!(!is_accepted(field, text), "{field} with {:?}", &text[..3]);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Checks that the texts of a stream's configuration can be routed. New configurations are refused otherwise. Earlier
+//! versions have stored such texts: those streams open, with the source or transform disabled.
+
+use natterjack_jsapi::stream::{StreamConfig, StreamSource, SubjectTransform};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_subject::routable::{Routable, SUBJECT_LEN_MAX, Unroutable};
+
+use super::invalid;
+
+/// Every text of `source` that becomes a subject, or a part of one.
+fn source_texts(source: &StreamSource) -> impl Iterator<Item = &String> {
+    let external = source.external.iter().flat_map(|e| [&e.api, &e.deliver]);
+    let consumer = source.consumer.iter().flat_map(|c| [&c.name, &c.deliver_subject]);
+    let transforms = source.subject_transforms.iter().flat_map(|t| [&t.src, &t.dest]);
+    [&source.name, &source.filter_subject]
+        .into_iter()
+        .chain(external)
+        .chain(consumer)
+        .chain(transforms)
+}
+
+/// The same for the stream's own subjects and transforms.
+fn stream_texts(config: &StreamConfig) -> impl Iterator<Item = &String> {
+    let transform = config.subject_transform.iter().flat_map(|t| [&t.src, &t.dest]);
+    let republish = config.republish.iter().flat_map(|r| [&r.src, &r.dest]);
+    config.subjects.iter().chain(transform).chain(republish)
+}
+
+fn check_each_length<'a>(mut texts: impl Iterator<Item = &'a String>) -> Result<(), ApiError> {
+    if texts.any(|text| text.len() > SUBJECT_LEN_MAX) {
+        return Err(invalid(Unroutable::TooLong));
+    }
+    Ok(())
+}
+
+fn origins(config: &StreamConfig) -> impl Iterator<Item = (&StreamSource, bool)> {
+    let mirror = config.mirror.iter().map(|origin| (origin, true));
+    mirror.chain(config.sources.iter().map(|origin| (origin, false)))
+}
+
+/// Checks only the lengths, before other checks do work that grows with them.
+pub(super) fn check_lengths(config: &StreamConfig) -> Result<(), ApiError> {
+    check_each_length(
+        stream_texts(config).chain(origins(config).flat_map(|(origin, _)| source_texts(origin))),
+    )
+}
+
+/// Whether the destination of a transform has white space outside its functions, which its results would keep.
+pub(crate) fn has_blank_token(destination: &str) -> bool {
+    let is_function = |token: &str| token.starts_with("{{") && token.ends_with("}}");
+    let mut tokens = destination.split('.');
+    tokens.any(|token| token.contains(|c: char| c.is_ascii_whitespace()) && !is_function(token))
+}
+
+fn check_destination(destination: &str) -> Result<(), ApiError> {
+    if has_blank_token(destination) {
+        return Err(invalid(format_args!(
+            "destination {destination:?} has white space"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks the prefix under which an external origin delivers.
+pub(super) fn check_deliver_prefix(prefix: &str) -> Result<(), ApiError> {
+    let parsed = Routable::literal(prefix).map(drop);
+    parsed.map_err(|_| errors::stream_invalid_external_delivery_subj(prefix))
+}
+
+/// Checks the prefix of an external origin's API.
+pub(super) fn check_api_prefix(prefix: &str) -> Result<(), ApiError> {
+    Routable::literal(prefix).map(drop).map_err(|_| {
+        invalid(format_args!(
+            "stream external api prefix {prefix:?} must be a valid subject without wildcards"
+        ))
+    })
+}
+
+/// Checks every text from which the requests to an origin, and the subjects of its copies, are made.
+pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(), ApiError> {
+    check_each_length(source_texts(source))?;
+    let is_bad = |text: &str| !text.is_empty() && Routable::filter(text).is_err();
+    // Like nats-server, accept any name for an external mirror, as long as its requests can be routed.
+    if is_bad(&source.name) {
+        return Err(errors::MIRROR_INVALID_STREAM_NAME);
+    }
+    if is_bad(&source.filter_subject) {
+        let whose = if is_mirror { "mirror" } else { "source:" };
+        return Err(errors::stream_create(format_args!(
+            "subject filter '{}' for the {whose} invalid subject",
+            source.filter_subject
+        )));
+    }
+    if let Some(external) = &source.external {
+        if !external.deliver.is_empty() {
+            check_deliver_prefix(&external.deliver)?;
+        }
+        if !external.api.is_empty() {
+            check_api_prefix(&external.api)?;
+        }
+    }
+    let mut transforms = source.subject_transforms.iter();
+    transforms.try_for_each(|SubjectTransform { dest, .. }| check_destination(dest))
+}
+
+/// Checks all texts of `config`.
+///
+/// # Errors
+/// The first text that cannot be routed.
+#[doc(hidden)]
+pub fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
+    check_each_length(stream_texts(config))?;
+    let transform = config.subject_transform.iter().map(|t| &t.dest);
+    let mut destinations = transform.chain(config.republish.iter().map(|r| &r.dest));
+    destinations.try_for_each(|destination| check_destination(destination))?;
+    origins(config).try_for_each(|(origin, is_mirror)| check_origin(origin, is_mirror))
+}

@@ -70,6 +70,27 @@ impl Attempts {
     }
 }
 
+/// The connections that were made within the last [`RETRY_DELAY`], to notice one that keeps being closed.
+#[derive(Debug)]
+pub(super) struct Churn<K>(Vec<(K, Instant)>);
+
+impl<K: PartialEq> Churn<K> {
+    /// A reload or a duplicate route can close a new connection once or twice.
+    const CONNECTS_MAX: usize = 3;
+
+    pub(super) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    /// Records a connection to `key`. Returns how long the loop should pause before it dials again.
+    pub(super) fn record(&mut self, key: K, now: Instant) -> Duration {
+        self.0.retain(|(_, at)| now.duration_since(*at) < RETRY_DELAY);
+        let earlier = self.0.iter().filter(|(other, _)| *other == key).count();
+        self.0.push((key, now));
+        RETRY_DELAY * u32::from(earlier >= Self::CONNECTS_MAX)
+    }
+}
+
 fn with_jitter(delay: Duration) -> Duration {
     delay + Duration::from_millis(rand::random::<u64>() % JITTER_MS)
 }
@@ -85,5 +106,19 @@ pub fn dial_error_text(error: &io::Error) -> String {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
         io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
         _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_connection_that_keeps_closing_causes_a_pause() {
+        let (mut churn, now) = (Churn::new(), Instant::now());
+        assert!((0..20).all(|slot| churn.record(slot, now).is_zero()));
+        let again = [0; 3].map(|slot| churn.record(slot, now));
+        assert_eq!(again, [Duration::ZERO, Duration::ZERO, RETRY_DELAY]);
+        assert!(churn.record(0, now + RETRY_DELAY).is_zero());
     }
 }

@@ -13,7 +13,7 @@ use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Route;
 use super::members::Slot;
@@ -21,7 +21,7 @@ use super::task::{self, DialOutcome, Origin};
 use super::{Cluster, HandshakeSettings};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::dial::{Attempts, RETRY_DELAY, dial_error_text, wait_to_retry};
+use crate::link::dial::{Attempts, Churn, RETRY_DELAY, dial_error_text, wait_to_retry};
 use crate::link::raft_channel::{NewConnection, divert_legacy};
 use crate::login::unauthenticated::{self, ListenerGroup};
 
@@ -213,7 +213,7 @@ pub(super) async fn reconnect_loop(
 ) {
     let is_configured = source == UrlSource::Configured;
     let mut targets = Targets::default();
-    let mut attempts = Attempts::default();
+    let (mut attempts, mut churn) = (Attempts::default(), Churn::new());
     loop {
         if is_configured && !cluster.config.load().routes.contains(&url) {
             cluster.ids_by_url.lock().remove(&url.address());
@@ -229,9 +229,17 @@ pub(super) async fn reconnect_loop(
         let mut delay = RETRY_DELAY;
         let mut retries = cluster.current().connect_retries;
         let outcome = match targets.dial(&cluster, &url, pinned).await {
-            Ok(Some(stream)) => handshake(&broker, &cluster, stream, &url, slot, is_configured, settings)
-                .await
-                .map(Some),
+            Ok(Some(stream)) => handshake(
+                &broker,
+                &cluster,
+                stream,
+                &url,
+                slot.clone(),
+                is_configured,
+                settings,
+            )
+            .await
+            .map(Some),
             other => other.map(|_| None),
         };
         attempts.begin();
@@ -251,6 +259,7 @@ pub(super) async fn reconnect_loop(
                     cluster.ids_by_url.lock().insert(url.address(), ids);
                 }
                 attempts.on_connected();
+                sleep(churn.record((address, slot), Instant::now())).await;
                 continue;
             }
             Ok(Some((_, DialOutcome::Lost))) => {
@@ -264,12 +273,7 @@ pub(super) async fn reconnect_loop(
             }
             // Not every address of a name needs to have a server, as with `localhost` and IPv6.
             Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => attempts.count = 0,
-            Err(error) if attempts.should_log(&broker) => {
-                let (number, address, error) = (attempts.count, url.address(), dial_error_text(&error));
-                tracing::error!(
-                    "Error trying to connect to route (attempt {number}): dial tcp {address}: {error}"
-                );
-            }
+            Err(error) if attempts.should_log(&broker) => log_dial_error(attempts.count, &url, &error),
             Err(_) => {}
         }
         if !is_configured && attempts.count > retries {
@@ -281,6 +285,11 @@ pub(super) async fn reconnect_loop(
         // A route from that server cuts the delay short.
         wait_to_retry(delay, &cluster.changed).await;
     }
+}
+
+fn log_dial_error(attempt: u32, url: &RouteUrl, error: &std::io::Error) {
+    let (address, error) = (url.address(), dial_error_text(error));
+    tracing::error!("Error trying to connect to route (attempt {attempt}): dial tcp {address}: {error}");
 }
 
 /// Starts a route on `stream`, and returns its remote address with the outcome of the handshake.

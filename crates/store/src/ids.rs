@@ -34,10 +34,14 @@ impl Seq {
     /// Before the first message.
     pub const ZERO: Self = Self(0);
 
-    /// The next sequence.
+    /// The highest sequence that is given to a message. A purge or a first sequence can take a stream beyond it, and the
+    /// stream then refuses messages.
+    pub const LIMIT: Self = Self(u64::MAX - 1);
+
+    /// The next sequence; the largest number is its own successor.
     #[must_use]
     pub const fn next(self) -> Self {
-        Self(self.0 + 1)
+        Self(self.0.saturating_add(1))
     }
 
     /// The previous sequence, or zero.

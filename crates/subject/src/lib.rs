@@ -24,8 +24,10 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod effort;
 pub mod filters;
-#[cfg(any(fuzzing, test, feature = "fuzz"))]
+#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod index;
 pub mod matches;

@@ -291,7 +291,7 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             .take_while(|b| !b.is_ascii_digit() && *b != b'.')
             .count();
         let (unit, tail) = tail.split_at(unit_len);
-        let quoted = quoted_time(value);
+        let quoted = || quoted_time(value);
         let scale: i128 = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
@@ -299,28 +299,29 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
-            "" => return Err(format!("time: missing unit in duration {quoted}")),
+            "" => return Err(format!("time: missing unit in duration {}", quoted())),
             _ => {
                 return Err(format!(
-                    "time: unknown unit {} in duration {quoted}",
-                    quoted_time(unit)
+                    "time: unknown unit {} in duration {}",
+                    quoted_time(unit),
+                    quoted()
                 ));
             }
         };
-        let digits = |text: &str| {
-            text.get(..text.len().min(18))
-                .and_then(|t| t.parse::<i128>().ok())
-                .unwrap_or(0)
+        let digits = |text: &str| match text {
+            "" => Ok(0),
+            _ => text.parse::<u64>().map(i128::from).map_err(|_| invalid()),
         };
-        let fraction_scale = 10i128.pow(u32::try_from(fraction.len().min(18)).unwrap_or(0));
-        total += digits(integer) * scale + digits(fraction) * scale / fraction_scale;
-        if integer.len() > 18 || total > i128::from(i64::MAX) {
+        // Further digits are below a nanosecond.
+        let fraction = &fraction[..fraction.len().min(18)];
+        let fraction_scale = 10i128.pow(u32::try_from(fraction.len()).unwrap_or(0));
+        total += digits(integer)? * scale + digits(fraction)? * scale / fraction_scale;
+        if total > -i128::from(i64::MIN) {
             return Err(invalid());
         }
         rest = tail;
     }
-    let total = i64::try_from(total).map_err(|_| invalid())?;
-    Ok(if negative { -total } else { total })
+    i64::try_from(if negative { -total } else { total }).map_err(|_| invalid())
 }
 
 impl std::fmt::Display for Nanos {
@@ -422,6 +423,29 @@ mod tests {
         assert!(
             GoTime::parse("2020-02-30T00:00:00Z").is_err() && GoTime::parse("2020-01-01T00:00:00").is_err()
         );
+    }
+
+    /// Any client can send this in a NAK or a header. With work per unit that grows with the text, it takes hours.
+    #[test]
+    fn a_duration_of_a_million_units_is_parsed() {
+        assert_eq!(
+            Nanos::parse(&"1s".repeat(1_000_000)),
+            Ok(Nanos::from_secs(1_000_000))
+        );
+    }
+
+    #[test]
+    fn durations_have_the_whole_range_of_go() {
+        assert_eq!(Nanos::parse("9223372036854775807ns"), Ok(Nanos(i64::MAX)));
+        assert_eq!(Nanos::parse("-9223372036854775808ns"), Ok(Nanos(i64::MIN)));
+        assert_eq!(Nanos::parse("00000000000000000000001s"), Ok(Nanos::from_secs(1)));
+        for text in [
+            "9223372036854775808ns",
+            "-9223372036854775809ns",
+            "18446744073709551615h",
+        ] {
+            assert!(Nanos::parse(text).is_err(), "{text}");
+        }
     }
 
     #[test]

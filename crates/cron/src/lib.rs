@@ -91,13 +91,18 @@ pub fn next(pattern: &str, zone: &str, ts_ns: i64, now_ns: i64) -> Result<Due, B
 
 /// Rounds to the nearest second.
 const fn rounded(ns: i64) -> i64 {
-    ns.saturating_add(SECOND_NS / 2).div_euclid(SECOND_NS) * SECOND_NS
+    truncated(ns.saturating_add(SECOND_NS / 2))
+}
+
+/// Rounds down to a second. A backup can hold the earliest timestamp, which has no second before it.
+const fn truncated(ns: i64) -> i64 {
+    ns.div_euclid(SECOND_NS).saturating_mul(SECOND_NS)
 }
 
 /// Formats a time for `Nats-Schedule-Next`.
 #[must_use]
 pub fn format_time(at_ns: i64) -> String {
-    GoTime(at_ns.div_euclid(SECOND_NS) * SECOND_NS).to_string()
+    GoTime(truncated(at_ns)).to_string()
 }
 
 fn expand_alias(pattern: &str) -> &str {
@@ -266,6 +271,12 @@ mod tests {
         next(pattern, zone, from, from)
             .ok()
             .map(|due| format_time(due.at_ns))
+    }
+
+    #[test]
+    fn the_earliest_timestamp_does_not_overflow() {
+        assert_eq!(next("@every 1s", "", i64::MIN, 0).unwrap().at_ns, SECOND_NS);
+        assert_eq!(format_time(i64::MIN), "0001-01-01T00:00:00Z");
     }
 
     #[test]

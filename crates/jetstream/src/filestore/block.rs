@@ -23,6 +23,9 @@ pub(super) const TOMBSTONE: u64 = 1 << 62;
 pub(super) const RECORD_MAX: usize = 32 * 1024 * 1024;
 /// When resynchronizing after damage, only values below this are taken for a sequence.
 const PLAUSIBLE_SEQ_MAX: u64 = 1 << 40;
+/// Bytes that may be hashed in vain, per byte of the block and again per byte passed. Without a limit, a block full of
+/// false record headers would take quadratic time.
+const HASHING_FACTOR: usize = 32;
 
 /// A stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +108,11 @@ impl Block {
     /// All records in order.
     #[must_use]
     pub const fn records(&self) -> Records<'_> {
-        Records { block: self, at: 0 }
+        Records {
+            block: self,
+            at: 0,
+            hashed_in_vain: 0,
+        }
     }
 
     /// Whether a record at `at` would have a plausible sequence. Avoids computing a checksum at every offset.
@@ -114,8 +121,9 @@ impl Block {
         seq.is_some_and(|seq| seq & !(ERASED | TOMBSTONE) < PLAUSIBLE_SEQ_MAX)
     }
 
-    /// Parses the record at `at` and returns it with its length, if its checksum is valid.
-    fn record(&self, at: usize) -> Option<(Record<'_>, usize)> {
+    /// Parses the record at `at` and returns it with its length, if its checksum is valid. Adds the length of one
+    /// with a wrong checksum to `hashed_in_vain`.
+    fn record(&self, at: usize, hashed_in_vain: &mut usize) -> Option<(Record<'_>, usize)> {
         let mut fields = Fields(self.bytes.get(at..)?);
         let flagged = fields.u32()?;
         let len = usize::try_from(flagged & !HAS_HEADERS).ok()?;
@@ -135,7 +143,11 @@ impl Block {
         };
         let rest = body.0;
         let headers = body.bytes(headers_len)?;
+        if hashed_in_vain.saturating_add(len) > (self.bytes.len() + at).saturating_mul(HASHING_FACTOR) {
+            return None;
+        }
         if self.sums.sum(&[&covered[4..20], subject, rest]) != *sum {
+            *hashed_in_vain += len;
             return None;
         }
         let record = if seq & TOMBSTONE != 0 {
@@ -166,6 +178,7 @@ impl Block {
 pub struct Records<'a> {
     block: &'a Block,
     at: usize,
+    pub(super) hashed_in_vain: usize,
 }
 
 impl<'a> Iterator for Records<'a> {
@@ -176,14 +189,15 @@ impl<'a> Iterator for Records<'a> {
         if left == 0 {
             return None;
         }
-        if let Some((record, len)) = self.block.record(self.at) {
+        if let Some((record, len)) = self.block.record(self.at, &mut self.hashed_in_vain) {
             self.at += len;
             return Some(record);
         }
         // Resynchronize at the next valid checksum, since the length of the damaged record cannot be trusted.
         let from = self.at;
-        let found = (from + 1..self.block.bytes.len())
-            .find(|at| self.block.may_start_record(*at) && self.block.record(*at).is_some());
+        let found = (from + 1..self.block.bytes.len()).find(|at| {
+            self.block.may_start_record(*at) && self.block.record(*at, &mut self.hashed_in_vain).is_some()
+        });
         self.at = found.unwrap_or(self.block.bytes.len());
         Some(Record::Damaged {
             bytes: self.at - from,

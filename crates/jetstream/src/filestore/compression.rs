@@ -31,12 +31,15 @@ pub(super) fn unpack(file: Vec<u8>) -> Result<Vec<u8>, BadBlock> {
     let (packed, sum) = fields.0.split_last_chunk::<SUM>().ok_or(BadBlock::Head)?;
     let mut records = Vec::new();
     let mut chunks = Fields(packed);
-    while !chunks.0.is_empty() && records.len() < BLOCK_MAX {
+    // Damaged chunks count too: a few bytes can cost the work of a whole chunk before its checksum fails.
+    let mut unpacked = 0;
+    while !chunks.0.is_empty() && unpacked < BLOCK_MAX {
         let Some((kind, chunk)) = next_chunk(&mut chunks) else {
             records.extend_from_slice(&DAMAGED);
             break;
         };
         if kind < SKIPPED {
+            unpacked += unpacked_len(kind, chunk).unwrap_or(0).max(DAMAGED.len());
             match read_chunk(kind, chunk) {
                 Some(data) => records.extend_from_slice(&data),
                 None => records.extend_from_slice(&DAMAGED),
@@ -53,12 +56,22 @@ fn next_chunk<'a>(chunks: &mut Fields<'a>) -> Option<(u8, &'a [u8])> {
     Some((head[0], chunks.bytes(usize::try_from(len).ok()?)?))
 }
 
+/// The size that a chunk claims to have, if its kind and that size are valid.
+fn unpacked_len(kind: u8, chunk: &[u8]) -> Option<usize> {
+    let data = chunk.get(4..)?;
+    match kind {
+        PLAIN => Some(data.len()),
+        COMPRESSED => Some(minlz::decode_len(data).ok()?.0).filter(|len| *len <= CHUNK_MAX),
+        _ => None,
+    }
+}
+
 fn read_chunk(kind: u8, chunk: &[u8]) -> Option<Vec<u8>> {
     let (sum, data) = chunk.split_first_chunk()?;
+    unpacked_len(kind, chunk)?;
     let data = match kind {
         PLAIN => data.to_vec(),
-        COMPRESSED if minlz::decode_len(data).ok()?.0 <= CHUNK_MAX => minlz::decode(data).ok()?,
-        _ => return None,
+        _ => minlz::decode(data).ok()?,
     };
     (minlz::crc::crc(&data) == u32::from_le_bytes(*sum)).then_some(data)
 }

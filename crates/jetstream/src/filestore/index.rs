@@ -1,5 +1,6 @@
 //! `index.db`: a stream's state per block, as of the last time the file was written. It does not cover later messages.
 
+use super::block::TOMBSTONE;
 use super::checksum::{Checksums, LEN as SUM};
 use super::cipher::FileKey;
 use super::fields::Fields;
@@ -58,6 +59,23 @@ impl Removed {
             .and_then(|at| node.words.get(at));
         word.is_some_and(|word| word >> (offset % 64) & 1 == 1)
     }
+
+    /// The deleted sequences from `first` to `last`, in order. Visits only the sequences that a node covers.
+    pub(super) fn between(&self, first: u64, last: u64) -> impl Iterator<Item = u64> {
+        let start = self
+            .0
+            .partition_point(|node| node.base <= first)
+            .saturating_sub(1);
+        let nodes = self.0.iter().enumerate().skip(start);
+        let covered = nodes
+            .take_while(move |(_, node)| node.base <= last)
+            .flat_map(move |(at, node)| {
+                let next = self.0.get(at + 1).map_or(u64::MAX, |next| next.base);
+                let end = node.base.saturating_add(node.words.len() as u64 * 64).min(next);
+                node.base.max(first)..end.min(last.saturating_add(1))
+            });
+        covered.filter(|seq| self.contains(*seq))
+    }
 }
 
 /// A block in the index.
@@ -115,6 +133,10 @@ impl Index {
         let first_seq = fields.uvarint()?;
         let _first_ts = fields.varint()?;
         let (last_seq, last_ts_ns) = (fields.uvarint()?, fields.varint()?);
+        // The higher bits of a record's sequence are flags.
+        if last_seq >= TOMBSTONE {
+            return None;
+        }
         for _subject in 0..fields.uvarint()? {
             skip_subject(&mut fields, version)?;
         }

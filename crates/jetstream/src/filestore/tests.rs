@@ -292,3 +292,64 @@ fn compressed_blocks_are_read() {
         (1..=20).collect::<Vec<_>>()
     );
 }
+
+#[test]
+fn damaged_chunks_count_toward_the_size_of_a_block() {
+    // A compressed chunk that claims 4 MiB.
+    let chunk = [0, 8, 0, 0, 0, 0, 0, 0, 0x80, 0x80, 0x80, 2];
+    let file = [&b"cmp\x01\x00"[..], &chunk.repeat(1000), &[0; 8]].concat();
+    let block = Block::open("S", 3, file).unwrap();
+    let records: Vec<Record<'_>> = block.records().collect();
+    assert_eq!(
+        records,
+        [Record::Damaged { bytes: 64 * 64 + 8 }],
+        "64 chunks fill a block"
+    );
+}
+
+#[test]
+fn false_record_headers_take_linear_work() {
+    let mut header = [0; 32];
+    header[..4].copy_from_slice(&100_000u32.to_le_bytes());
+    header[4] = 1;
+    let file = [header.repeat(8000), block(1..=9)].concat();
+    let (len, block) = (file.len(), Block::open("S", 3, file).unwrap());
+    let mut records = block.records();
+    let messages = records
+        .by_ref()
+        .filter(|record| matches!(record, Record::Message(_)));
+    assert_eq!(messages.count(), 9);
+    assert!(records.hashed_in_vain <= 64 * len, "{}", records.hashed_in_vain);
+}
+
+/// An index file whose blocks each claim the sequences from 1 to `last_seq`, except for `removed`, which are below 2048.
+fn index_file(last_seq: u64, blocks: u64, removed: &[usize]) -> Vec<u8> {
+    let mut file = vec![11, 4];
+    let put =
+        |file: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|n| fields::put_uvarint(file, *n));
+    put(&mut file, &[1, 1, 1, 0, last_seq, 0, 0, blocks]);
+    for number in 1..=blocks {
+        put(&mut file, &[number, 1, 1, 0, last_seq, 0, 1, 0, 0]);
+        let mut bits = [0u8; 256];
+        removed.iter().for_each(|seq| bits[seq / 8] |= 1 << (seq % 8));
+        file.extend([&[22, 2, 1, 0, 0, 0][..], &[0; 12], &bits, &[0; 2]].concat());
+    }
+    file.extend([0; 9]);
+    file.extend(Checksums::of_stream("S").sum(&[&file]));
+    file
+}
+
+#[test]
+fn an_index_may_claim_any_number_of_sequences() {
+    let last = (1 << 62) - 1;
+    let index = Index::read("S", &index_file(last, 3, &[1, 5, 6, 2047]), None).unwrap();
+    let blocks = [Block::open("S", 3, block([3, 9])).unwrap()];
+    let mut layout = Layout::new(Some(index));
+    // Has the tombstone of message 7.
+    let tombstone = hex(RECORDS.lines().last().unwrap());
+    layout.scan_block(&Block::open("P", 1, tombstone).unwrap());
+    let (messages, lost, _) = walk(layout, &blocks);
+    assert_eq!(messages, [3, 9]);
+    assert_eq!(lost, [(2, 2), (4, 4), (8, 8), (10, 2046), (2048, last)]);
+    assert_eq!(Index::read("S", &index_file(last + 1, 1, &[]), None), None);
+}

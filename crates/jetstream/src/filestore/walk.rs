@@ -14,7 +14,10 @@ const RECORD_MIN: u64 = 30;
 /// Tracks which messages of a stream are live, from its index and tombstones.
 #[derive(Debug, Clone, Default)]
 pub struct Layout {
+    /// Its blocks are not empty, and their sequences ascend.
     index: Option<Index>,
+    /// Number of the last block that the index file lists.
+    last_block: Option<u32>,
     tombstones: BTreeSet<u64>,
     last_seq: u64,
     last_ts_ns: i64,
@@ -23,10 +26,25 @@ pub struct Layout {
 impl Layout {
     /// Starts from the index, if it was readable.
     #[must_use]
-    pub fn new(index: Option<Index>) -> Self {
+    pub fn new(mut index: Option<Index>) -> Self {
         let (last_seq, last_ts_ns) = index.as_ref().map_or((0, 0), |i| (i.last_seq, i.last_ts_ns));
+        let last_block = index.as_ref().and_then(|index| Some(index.blocks.last()?.index));
+        if let Some(index) = &mut index {
+            // The file may come from a client's backup. Overlapping blocks would be searched again at every gap.
+            let mut passed = 0u64;
+            index.blocks.retain_mut(|block| {
+                block.first = block.first.max(passed.saturating_add(1));
+                block.last = block.last.min(last_seq);
+                let has_messages = block.first <= block.last;
+                if has_messages {
+                    passed = block.last;
+                }
+                has_messages
+            });
+        }
         Self {
             index,
+            last_block,
             tombstones: BTreeSet::new(),
             last_seq,
             last_ts_ns,
@@ -39,9 +57,8 @@ impl Layout {
         let Some(index) = &self.index else {
             return last.is_none();
         };
-        let indexed = index.blocks.last().map(|block| block.index);
         match last {
-            Some((number, block)) => indexed == Some(number) && block.last_sum() == index.last_sum,
+            Some((number, block)) => self.last_block == Some(number) && block.last_sum() == index.last_sum,
             None => index.messages == 0,
         }
     }
@@ -177,45 +194,70 @@ impl Walk {
             return Ok(());
         }
         self.passed = to;
-        let mut lost = Lost::default();
+        let mut lost = Lost {
+            tombstones: &self.layout.tombstones,
+            pending: None,
+            found,
+        };
         let mut unknown = from;
         if let Some(index) = &self.layout.index {
             unknown = from.max(index.last_seq.saturating_add(1));
             let at = index.blocks.partition_point(|block| block.last < from);
+            // Works on ranges, since an index may claim any number of sequences.
             for block in index.blocks[at..].iter().take_while(|block| block.first <= to) {
-                let missing =
-                    (block.first.max(from)..=block.last.min(to)).filter(|seq| self.layout.is_live(*seq));
-                missing.for_each(|seq| lost.add(seq, seq));
+                let (mut first, last) = (block.first.max(from), block.last.min(to));
+                for removed in block.removed.between(first, last) {
+                    lost.add(first, removed.saturating_sub(1))?;
+                    first = removed.saturating_add(1);
+                }
+                lost.add(first, last)?;
             }
         }
         // Beyond the index, a gap counts as deleted unless it has damaged bytes. Then as many messages count as lost as
         // would fit into those bytes.
         let max = damaged / RECORD_MIN;
         if max > 0 {
-            unknown = unknown.max(to.saturating_sub(max - 1));
-            for removed in self.layout.tombstones.range(unknown.min(to)..=to) {
-                lost.add(unknown, removed.saturating_sub(1));
-                unknown = removed.saturating_add(1);
-            }
-            lost.add(unknown, to);
+            lost.add(unknown.max(to.saturating_sub(max - 1)), to)?;
         }
-        let mut ranges = lost.0.into_iter();
-        ranges.try_for_each(|(first, last)| found(Found::Lost { first, last }))
+        lost.report()
     }
 }
 
-/// Lost sequences as ranges.
-#[derive(Debug, Default)]
-struct Lost(Vec<(u64, u64)>);
+/// Reports lost sequences, with adjacent ranges joined.
+struct Lost<'a, E> {
+    tombstones: &'a BTreeSet<u64>,
+    /// The last range, which may still grow.
+    pending: Option<(u64, u64)>,
+    found: &'a mut dyn FnMut(Found<'_>) -> Result<(), E>,
+}
 
-impl Lost {
-    fn add(&mut self, first: u64, last: u64) {
+impl<E> Lost<'_, E> {
+    /// Adds the sequences from `first` to `last` that have no tombstone.
+    fn add(&mut self, mut first: u64, last: u64) -> Result<(), E> {
         if first > last {
-            return;
+            return Ok(());
         }
-        match self.0.last_mut() {
+        for removed in self.tombstones.range(first..=last) {
+            self.push(first, removed.saturating_sub(1))?;
+            first = removed.saturating_add(1);
+        }
+        self.push(first, last)
+    }
+
+    fn push(&mut self, first: u64, last: u64) -> Result<(), E> {
+        match &mut self.pending {
+            _ if first > last => {}
             Some((_, end)) if end.saturating_add(1) == first => *end = last,
-            _ => self.0.push((first, last)),
+            _ => {
+                self.report()?;
+                self.pending = Some((first, last));
+            }
         }
+        Ok(())
+    }
+
+    fn report(&mut self) -> Result<(), E> {
+        let range = self.pending.take();
+        range.map_or(Ok(()), |(first, last)| (self.found)(Found::Lost { first, last }))
     }
 }

@@ -3,6 +3,7 @@
 //! As in nats-server (`conf/parse.go`), keys wait on a stack until their value is known. So if a map ends right after a
 //! key, that key is assigned to the map itself.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -19,6 +20,8 @@ pub const DEPTH_MAX: usize = 128;
 pub const INCLUDE_DEPTH_MAX: usize = 16;
 /// Maximum length of a chain of environment variables that refer to each other.
 pub(crate) const VARIABLE_DEPTH_MAX: usize = 16;
+/// Bytes that variables may copy per byte of input. A copy can hold copies, so a few lines could fill any memory.
+const COPY_FACTOR: usize = 4096;
 
 /// Parses `text`, which came from `file`.
 ///
@@ -39,6 +42,8 @@ pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap
 pub(crate) struct Context {
     pub(crate) includes: Vec<Rc<str>>,
     pub(crate) variables: Vec<String>,
+    /// Bytes that variables may still copy, in all inputs together.
+    pub(crate) copy_budget: Rc<Cell<usize>>,
 }
 
 /// A key whose value has not been parsed yet.
@@ -56,7 +61,7 @@ pub(crate) struct Parser<'s> {
     /// The open maps, outermost first. Variables are looked up in them.
     pub(crate) scopes: Vec<BTreeMap<String, Value>>,
     keys: Vec<Key>,
-    depth: usize,
+    pub(crate) depth: usize,
     /// Whether the last thing read was a key (other than a stray `}`, which ends JSON-like texts).
     after_key: bool,
 }
@@ -76,6 +81,10 @@ impl<'s> Parser<'s> {
 
     /// Parses a complete input. Maps and lists that are still open at its end are dropped.
     pub(crate) fn parse_input(mut self, text: &str) -> Result<BTreeMap<String, Value>, Error> {
+        let earned = text.len().saturating_mul(COPY_FACTOR);
+        self.context
+            .copy_budget
+            .update(|left| left.saturating_add(earned));
         let mut cursor = Cursor::new(text);
         let pending = match self.top_level(&mut cursor) {
             Err(Stop::Invalid(error)) => return Err(error),

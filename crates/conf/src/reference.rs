@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use crate::cursor::{Cursor, END, Stop, is_blank, is_newline};
 use crate::error::Error;
-use crate::parse::{Context, INCLUDE_DEPTH_MAX, Parser, VARIABLE_DEPTH_MAX};
-use crate::value::Kind;
+use crate::parse::{Context, DEPTH_MAX, INCLUDE_DEPTH_MAX, Parser, VARIABLE_DEPTH_MAX};
+use crate::value::{Kind, Value};
 
 /// Key under which the text of an environment variable is parsed.
 const ENVIRONMENT_KEY: &str = "pk";
@@ -16,6 +16,7 @@ impl Parser<'_> {
         for scope in self.scopes.iter().rev() {
             if let Some(value) = scope.get(name) {
                 value.used.set(true);
+                self.admit_copy(value, name, line)?;
                 return Ok(value.kind.clone());
             }
         }
@@ -28,6 +29,22 @@ impl Parser<'_> {
                 Err(Error::Environment { name, line, reason }.into())
             }
         }
+    }
+
+    /// Checks that a copy of `value` stays within the limits on nesting and size.
+    fn admit_copy(&self, value: &Value, name: &str, line: usize) -> Result<(), Error> {
+        let (bytes, depth) = measure(value);
+        let budget = &self.context.copy_budget;
+        let problem = match budget.get().checked_sub(bytes) {
+            _ if self.depth + depth > DEPTH_MAX => "nested too deeply",
+            None => "too large",
+            Some(left) => {
+                budget.set(left);
+                return Ok(());
+            }
+        };
+        let text = format!("variable {name} makes the configuration {problem}");
+        Err(Error::Syntax { line, text })
     }
 
     /// Parses an environment variable as a value.
@@ -43,8 +60,8 @@ impl Parser<'_> {
         };
         variables.push(name.to_owned());
         let context = Context {
-            includes: self.context.includes.clone(),
             variables,
+            ..self.context.clone()
         };
         let text = format!("{ENVIRONMENT_KEY}={text}");
         let mut tree = Parser::new("", self.source, context).parse_input(&text)?;
@@ -70,7 +87,7 @@ impl Parser<'_> {
         }
         let context = Context {
             includes,
-            variables: self.context.variables.clone(),
+            ..self.context.clone()
         };
         let tree = Parser::new(&name, self.source, context)
             .parse_input(&text)
@@ -80,6 +97,24 @@ impl Parser<'_> {
         }
         self.end_include();
         Ok(())
+    }
+}
+
+/// The approximate size of `value` in memory, and its levels of maps and lists.
+fn measure(value: &Value) -> (usize, usize) {
+    let own = size_of::<Value>();
+    let add = |(bytes, depth): (usize, usize), (key_len, item): (usize, &Value)| {
+        let inner = measure(item);
+        (bytes + key_len + inner.0, depth.max(inner.1 + 1))
+    };
+    match &value.kind {
+        Kind::Text(text) | Kind::Time(text) => (own + text.len(), 0),
+        Kind::Integer(_) | Kind::Float(_) | Kind::Bool(_) => (own, 0),
+        Kind::List(items) => items.iter().map(|item| (0, item)).fold((own, 1), add),
+        Kind::Map(items) => items
+            .iter()
+            .map(|(key, item)| (key.len(), item))
+            .fold((own, 1), add),
     }
 }
 

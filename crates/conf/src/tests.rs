@@ -171,6 +171,25 @@ fn deep_nesting_is_refused() {
     assert!(parse_error(&format!("a: {}", "[".repeat(10_000))).contains("nested too deeply"));
 }
 
+#[test]
+fn variables_cannot_nest_or_multiply_without_bound() {
+    let error = parse_error(&format!("a: 1\n{}", "a: [$a]\n".repeat(200)));
+    assert_eq!(
+        error,
+        "Parse error on line 130: 'variable a makes the configuration nested too deeply'"
+    );
+    let error = parse_error(&format!("a: 1\n{}", "a: [$a, $a]\n".repeat(20)));
+    assert!(
+        error.ends_with("variable a makes the configuration too large'"),
+        "{error}"
+    );
+    let users = "{user: u, permissions: $P}\n".repeat(100);
+    tree(&format!(
+        "P: {{publish: [{}]}}\nusers: [{users}]",
+        "a.b,".repeat(1000)
+    ));
+}
+
 fn unescape(field: &str) -> String {
     let mut out = String::new();
     let mut rest = field.chars();

@@ -20,12 +20,13 @@ pub(crate) struct Arguments {
     given: Vec<String>,
 }
 
+const DRIVER: &str = "cluster-test";
 /// The scenarios of `cargo xtask test`, which need neither root nor other tools.
 const SMOKE_SCENARIOS: &str = "form,leader-kill";
 
 /// Builds the server, the driver and the probes, and runs the scenarios.
 pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
-    let mut driver = driver(workspace)?;
+    let mut driver = driver(workspace, DRIVER)?;
     let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
     probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
     run(driver.args(&arguments.given))
@@ -33,13 +34,14 @@ pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outco
 
 /// Runs the few scenarios of `cargo xtask test`.
 pub(crate) fn smoke_test(workspace: &Workspace) -> Result<Outcome> {
-    run(driver(workspace)?.args(["--scenario", SMOKE_SCENARIOS]))
+    run(driver(workspace, DRIVER)?.args(["--scenario", SMOKE_SCENARIOS]))
 }
 
-fn driver(workspace: &Workspace) -> Result<Command> {
+/// Builds the server and `program`, and returns the command that runs `program` against that server.
+pub(crate) fn driver(workspace: &Workspace, program: &'static str) -> Result<Command> {
     let server = server(workspace)?;
-    build(workspace, "cluster-test")?;
-    let driver = std::path::absolute(workspace.server().with_file_name("cluster-test"))?;
+    build(workspace, program)?;
+    let driver = std::path::absolute(workspace.server().with_file_name(program))?;
     let mut driver = command(workspace, driver, &[]);
     driver
         .env("NATTERJACK_SERVER", std::path::absolute(server)?)

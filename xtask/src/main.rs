@@ -13,6 +13,7 @@ mod deny;
 mod dist;
 mod examples;
 mod failures;
+mod fuzz;
 mod link_order;
 mod outcome;
 mod report;
@@ -73,6 +74,9 @@ enum Task {
     ClusterTest(cluster::Arguments),
     /// Simulated clusters under faults by seed; `--seed 7 --trace` replays one
     Sim(sim::Arguments),
+    /// Search for inputs that crash or stall the parsers or the API
+    #[command(subcommand)]
+    Fuzz(fuzz::Search),
     /// Tarball, Debian package and container folder, below `target/dist`
     Dist(dist::Arguments),
     /// Type-check server, CLI and libraries for macOS and for musl, both on aarch64
@@ -111,6 +115,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Codegen { check } => codegen::run(&workspace, *check)?,
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
+        Task::Fuzz(search) => fuzz::run(&workspace, search)?,
         Task::Dist(arguments) => dist::run_all(&workspace, arguments)?,
         Task::Cross => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
         Task::Test => return Ok(checks::test(&workspace)),

@@ -59,7 +59,7 @@ impl Workspace {
 
     /// All packages, by path.
     pub(crate) fn packages(&self) -> Result<Vec<Package>> {
-        let mut paths: Vec<String> = ["benches", "tests", "tests/launcher", "xtask"]
+        let mut paths: Vec<String> = ["benches", "tests", "tests/fuzz", "tests/launcher", "xtask"]
             .map(String::from)
             .to_vec();
         let crates = self.root.join("crates");

@@ -22,7 +22,7 @@ pub mod authorize;
 pub mod certificate;
 mod compat;
 pub mod creds;
-#[cfg(any(fuzzing, test, feature = "fuzz"))]
+#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod jwt;
 #[doc(hidden)]

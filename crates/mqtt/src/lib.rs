@@ -13,7 +13,7 @@ mod compat;
 pub mod encode;
 pub mod error;
 pub mod flight;
-#[cfg(any(fuzzing, test, feature = "fuzz"))]
+#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod packet;
 pub mod record;

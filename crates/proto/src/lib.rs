@@ -30,7 +30,7 @@ mod compat;
 pub mod connect;
 pub mod encode;
 pub mod errors;
-#[cfg(any(fuzzing, test, feature = "fuzz"))]
+#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod headers;
 pub mod info;

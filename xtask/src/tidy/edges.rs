@@ -97,6 +97,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("xtask", &["launcher"]),
     ("tests/launcher", &[]),
     ("tests/clients/rust", &["launcher"]),
+    ("tests/fuzz", &[ANY]),
     ("tests", &[ANY]),
     ("benches", &[ANY]),
 ];

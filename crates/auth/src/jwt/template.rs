@@ -11,6 +11,11 @@ use super::user::UserClaims;
 
 /// Maximum number of subjects that a template list may expand to.
 const SUBJECTS_MAX: usize = 4096;
+/// Bytes that may be copied to expand one list. Each placeholder copies all partial subjects, so the number of subjects
+/// alone does not bound the work of a login.
+const COPIED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// What an allocation, or an entry in a map, counts as.
+const ITEM_BYTES: usize = 32;
 
 /// The user that a template is expanded for, and its account.
 #[derive(Clone, Copy)]
@@ -46,12 +51,15 @@ impl TemplateContext<'_> {
     }
 
     /// Returns every expansion of `text`. A repeated placeholder has the same value throughout a subject.
-    fn expand_subject(self, text: &str) -> Option<Vec<String>> {
+    fn expand_subject(self, text: &str, budget: &mut usize) -> Option<Vec<String>> {
         // Each partial subject, with the value chosen for each placeholder so far.
         let mut expansions = vec![(String::new(), BTreeMap::<&str, usize>::new())];
         let (mut rest, mut combinations) = (text, 1_usize);
+        let mut charge = |bytes: usize| budget.checked_sub(bytes + ITEM_BYTES).map(|left| *budget = left);
         while let Some((before, placeholder, after)) = next_placeholder(rest) {
             let values = self.values(placeholder)?;
+            let tags = self.user.tags.len() + self.account.tags.len();
+            charge(tags + values.iter().map(String::len).sum::<usize>())?;
             combinations = combinations.saturating_mul(values.len());
             if combinations > SUBJECTS_MAX {
                 return None;
@@ -60,6 +68,7 @@ impl TemplateContext<'_> {
                 let fits =
                     |(at, _): &(usize, &String)| chosen.get(placeholder).is_none_or(|earlier| earlier == at);
                 for (at, value) in values.iter().enumerate().filter(fits) {
+                    charge(start.len() + before.len() + value.len() + chosen.len() * ITEM_BYTES)?;
                     let mut chosen = chosen.clone();
                     chosen.insert(placeholder, at);
                     expansions.push((format!("{start}{before}{value}"), chosen));
@@ -67,6 +76,7 @@ impl TemplateContext<'_> {
             }
             rest = after;
         }
+        charge(expansions.len() * rest.len())?;
         Some(expansions.into_iter().map(|(start, _)| start + rest).collect())
     }
 
@@ -76,9 +86,9 @@ impl TemplateContext<'_> {
         if !list.iter().any(|text| next_placeholder(text).is_some()) {
             return Some(list.to_vec());
         }
-        let mut filled = Vec::new();
+        let (mut filled, mut budget) = (Vec::new(), COPIED_BYTES_MAX);
         for text in list {
-            let expansions = self.expand_subject(text)?;
+            let expansions = self.expand_subject(text, &mut budget)?;
             let count = expansions.len();
             let valid: Vec<_> = expansions
                 .into_iter()
@@ -121,4 +131,29 @@ fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_once("{{")?;
     let (placeholder, after) = rest.split_once("}}")?;
     Some((before, placeholder, after))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_work_of_an_expansion_is_bounded() {
+        let user = Claims {
+            name: "n".to_owned(),
+            tags: (0..SUBJECTS_MAX).map(|n| format!("t:{n}")).collect(),
+            ..Claims::default()
+        };
+        let account = &Claims::default();
+        let expand = |list: &[String]| TemplateContext { user: &user, account }.expand_list(list, false);
+        let usual = "orders.{{tag(t)}}.{{name()}}.{{name()}}.>".to_owned();
+        assert_eq!(expand(&[usual]).unwrap().len(), SUBJECTS_MAX);
+        assert_eq!(
+            expand(&["{{tag(t)}}".to_owned() + &".{{name()}}".repeat(100)]),
+            None
+        );
+        assert_eq!(expand(&["{{tag(t)}}".to_owned() + &"a".repeat(10_000)]), None);
+        // These are invalid and dropped, so they never reach the limit on subjects.
+        assert_eq!(expand(&vec!["{{tag(t)}}..".to_owned(); 1000]), None);
+    }
 }

@@ -10,7 +10,7 @@ use natterjack_jetstream::consumer::Consumers;
 use natterjack_jetstream::filestore::{
     Block, Checksums, ConsumerMeta, ConsumerState, Found, Index, Keys, Layout, SourcesState, StreamMeta, Walk,
 };
-use natterjack_jsapi::json;
+use natterjack_jsapi::json::{self, Base64, GoJson as _};
 use natterjack_jsapi::stream::StreamState;
 
 use crate::seeds::{self, Seeds};
@@ -35,8 +35,9 @@ fn decompressed(stream: &[u8]) -> Vec<u8> {
     data
 }
 
-/// An archive, which is tried both as an S2 stream and as the content of one.
+/// An archive, which is tried both as an S2 stream and as the content of one, or a consumer's binary state.
 pub(crate) fn backup(input: &[u8]) {
+    exact_state(input);
     for stream in [input, &s2(input)] {
         let (mut unpacker, mut last_seq) = (Unpacker::new(stream), 0);
         while let Ok(Some(entry)) = unpacker.next_entry() {
@@ -49,8 +50,26 @@ pub(crate) fn backup(input: &[u8]) {
     }
 }
 
+/// Returns whether `state` is accepted as the binary state that our own backups add to a consumer.
+pub(crate) fn exact_state(state: &[u8]) -> bool {
+    let pair = r#"{"consumer_seq":0,"stream_seq":0}"#;
+    let mut entry =
+        format!(r#"{{"state":{{"delivered":{pair},"ack_floor":{pair}}},"natterjack_state":"#).into_bytes();
+    Base64(state.to_vec()).encode(&mut entry);
+    entry.push(b'}');
+    Consumers::default().from_stored("C", &entry, 9, NOW).is_some()
+}
+
+/// Cursors and floors, one pending, redelivered and delayed message, the owner, a skipped message, a tail and a dead letter.
+pub(crate) fn exact_state_seed() -> Vec<u8> {
+    let numbers = |all: &[u64]| -> Vec<u8> { all.iter().flat_map(|n| n.to_le_bytes()).collect() };
+    let head = numbers(&[2, 9, 0, 0, 1, 1, 1, 1, 1, 2, 0, 0, 0, 1, 1, 5, 1, 2, 1, 3, 3]);
+    [&head[..], b"a.>", &numbers(&[1, 1, 1, 2]), b"no"].concat()
+}
+
 /// The legacy backups of the tests, converted.
 pub(crate) fn backup_seeds(seeds: &mut Seeds) {
+    seeds.add(exact_state_seed());
     for tar in legacy_backups() {
         let files = StreamFiles::of_tar(&tar);
         let mut packer = Packer::default();

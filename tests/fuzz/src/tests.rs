@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 
 use crate::seeds::{self, Seeds};
-use crate::{MEMORY_BYTES_MAX, TARGETS, Target, certificate};
+use crate::{MEMORY_BYTES_MAX, TARGETS, Target, certificate, files};
 
 #[test]
 fn every_target_passes_its_seeds_and_earlier_findings() {
@@ -49,6 +49,13 @@ fn a_mutated_certificate_gets_past_the_signatures() {
     assert!(certificate::verify(&chain));
     chain[label + 2] = b'c';
     assert!(!certificate::verify(&chain), "the name is not permitted");
+}
+
+#[test]
+fn the_binary_state_of_a_consumer_is_reached() {
+    let seed = files::exact_state_seed();
+    assert!(files::exact_state(&seed));
+    assert!(!files::exact_state(&seed[..seed.len() - 1]));
 }
 
 #[test]

@@ -246,8 +246,11 @@ impl State {
             consumer: take()?,
             stream: take()?,
         };
-        for _ in 0..take()? {
-            let (sseq, cseq) = (take()?, take()?);
+        let pending: Option<Vec<_>> = (0..take()?).map(|_| take().zip(take())).collect();
+        let mut pending = pending?;
+        // A backup may list them in any order, and each insertion before the end would move the others.
+        pending.sort_unstable();
+        for (sseq, cseq) in pending {
             state.pending.insert(Pending::new(sseq, cseq, 0));
         }
         for _ in 0..take()? {
@@ -255,5 +258,21 @@ impl State {
             state.redelivered.insert(sseq, count);
         }
         Some(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Inserted in the given order, each of these would land in the middle, and move terabytes in all.
+    #[test]
+    fn pending_messages_are_decoded_in_any_order() {
+        const COUNT: u64 = 500_000;
+        let pending = (1..=COUNT / 2).flat_map(|n| [n, 1, COUNT + 1 - n, 1]);
+        let numbers = [2, COUNT + 1, 0, 0, COUNT].into_iter().chain(pending).chain([0]);
+        let bytes: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
+        let state = State::decode(&mut &bytes[..]).unwrap();
+        assert!(state.pending.iter().map(|pending| pending.sseq).eq(1..=COUNT));
     }
 }

@@ -4,9 +4,12 @@
 //! A link to another server has [`Permissions`] like a client: `publish` limits the messages that come from it, `subscribe`
 //! those that go to it. Subjects that are not simply matched against those lists are in one table, `PREFIXES`.
 
+mod extensions;
+
 use natterjack_subject::{collides, is_literal, is_subset, tokens};
 
 use crate::{Permissions, Rule, SubjectRules, Verdict};
+pub use extensions::is_extension;
 
 /// Queue group of the servers' own subscriptions.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
@@ -345,7 +348,8 @@ impl Request<'_> {
         covering().any(|rule| rule.queue.is_some() == by_queue && self.applies_to_queue(rule))
     }
 
-    /// Whether an entry denies all of `subject`. An entry for a queue group denies only that group.
+    /// Whether an entry denies all of `subject`, or it is an extension that the lists do not permit. An entry for a queue
+    /// group denies only that group.
     fn is_denied(&self, rules: &SubjectRules, subject: &[u8]) -> bool {
         let denies = |rule: &Rule| match (self.party, self.action) {
             (Party::Client | Party::SystemClient, Action::Publish) => would_receive(rule, subject),
@@ -355,7 +359,13 @@ impl Request<'_> {
             }
             _ => self.applies_to_queue(rule) && would_receive(rule, subject),
         };
-        rules.deny.iter().any(denies) && !has_empty_token(subject)
+        // A client that receives a request is not the one who makes it.
+        let is_request = match self.action {
+            Action::Deliver => matches!(self.party, Party::Leaf | Party::Route),
+            action => action == Action::Publish,
+        };
+        (rules.deny.iter().any(denies) || (is_request && self.lacks_nearest(rules, subject)))
+            && !has_empty_token(subject)
     }
 
     /// Whether some message could match both `subject` and one of `rules`.

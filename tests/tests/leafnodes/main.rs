@@ -4,6 +4,7 @@
 mod acks;
 mod cluster_names;
 mod extension;
+mod extension_subjects;
 mod gateways;
 mod link_options;
 mod migrate;

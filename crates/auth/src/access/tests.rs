@@ -171,3 +171,51 @@ fn a_wildcard_in_a_published_subject_is_an_ordinary_token() {
         }
     }
 }
+
+#[test]
+fn a_deny_entry_covers_the_extensions_near_it() {
+    for (denied, subject) in [
+        ("$JS.API.STREAM.CREATE.>", "$JS.API.STREAM.TEMPLATE.CREATE.T"),
+        ("$JS.API.STREAM.CREATE.PAY", "$JS.API.STREAM.TEMPLATE.CREATE.T"),
+        (
+            "$JS.*.API.STREAM.DELETE.*",
+            "$JS.hub.API.STREAM.TEMPLATE.DELETE.T",
+        ),
+        ("other.STREAM.INFO.*", "other.STREAM.TEMPLATE.INFO.T"),
+        ("$JS.API.STREAM.NAMES", "$JS.API.STREAM.TEMPLATE.NAMES"),
+        ("$JS.API.CONSUMER.INFO.S.c", "$JS.API.CONSUMER.EXPLAIN.S.c"),
+        ("$SYS.REQ.SERVER.*.CONNZ", "$SYS.REQ.SERVER.PING.SLOWZ"),
+        ("$SYS.REQ.SERVER.PING.JSZ", "$SYS.REQ.SERVER.PING.CONSOLE"),
+    ] {
+        let (lists, unrelated) = (rules(&[], &[denied]), rules(&[], &["$JS.API.CONSUMER.INFO.S.d"]));
+        for (party, action) in [
+            (Party::Client, Action::Publish),
+            (Party::SystemClient, Action::Publish),
+            (Party::Leaf, Action::Publish),
+            (Party::Leaf, Action::Deliver),
+            (Party::Route, Action::Publish),
+        ] {
+            assert!(!allows(party, &lists, action, subject), "{party:?} {subject}");
+            assert!(allows(party, &unrelated, action, subject), "{party:?} {subject}");
+        }
+        let by_gateway = format!("_GR_.aaaaaa.bbbbbb.{subject}");
+        assert!(!allows(Party::Leaf, &lists, Action::Publish, &by_gateway));
+        assert!(allows(Party::Client, &lists, Action::Deliver, subject));
+    }
+}
+
+#[test]
+fn an_allow_entry_grants_an_extension_only_by_name_or_with_its_nearest_subject() {
+    let may_create = |allow: &[&str], deny: &[&str]| {
+        let subject = "$JS.API.STREAM.TEMPLATE.CREATE.S";
+        allows(Party::Client, &rules(allow, deny), Action::Publish, subject)
+    };
+    assert!(may_create(&["$JS.API.STREAM.>"], &[]));
+    assert!(may_create(&["$JS.API.STREAM.TEMPLATE.>"], &[]));
+    assert!(!may_create(
+        &["$JS.API.STREAM.TEMPLATE.>"],
+        &["$JS.API.STREAM.CREATE.*"]
+    ));
+    assert!(!may_create(&["$JS.API.STREAM.*.S", "$JS.API.STREAM.*.*.S"], &[]));
+    assert!(!may_create(&["$JS.API.STREAM.CREATE.*"], &[]));
+}

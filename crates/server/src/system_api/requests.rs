@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use natterjack_auth::access::is_extension;
 use natterjack_broker::account::Account;
 use natterjack_broker::account::stats::has_connections;
 use natterjack_broker::broker::Broker;
@@ -29,6 +30,31 @@ const ACCOUNT_SUBJECTS: [&str; 3] = [
     "$SYS.REQ.SERVER.PING.CONNZ",
     "$SYS.REQ.ACCOUNT.PING.STATZ",
 ];
+
+/// The endpoints of `$SYS.REQ.SERVER` in nats-server 2.15. Any other is served only if it is in the table of
+/// extensions, since deny lists do not name it.
+const SERVER_ENDPOINTS: [&str; 18] = [
+    "IDZ",
+    "STATSZ",
+    "VARZ",
+    "SUBSZ",
+    "CONNZ",
+    "ROUTEZ",
+    "GATEWAYZ",
+    "LEAFZ",
+    "ACCOUNTZ",
+    "JSZ",
+    "HEALTHZ",
+    "PROFILEZ",
+    "EXPVARZ",
+    "IPQUEUESZ",
+    "RAFTZ",
+    "RELOAD",
+    "KICK",
+    "LDM",
+];
+/// The same for `$SYS.REQ.ACCOUNT`.
+const ACCOUNT_ENDPOINTS: [&str; 7] = ["SUBSZ", "CONNZ", "LEAFZ", "JSZ", "INFO", "STATZ", "CONNS"];
 
 /// Subscribes the handlers of monitoring and administration requests in each account.
 #[derive(Debug)]
@@ -149,6 +175,13 @@ impl Service for SystemRequests {
         let mut tokens = subject.split('.').skip(2);
         let (scope, target) = (tokens.next(), tokens.next().unwrap_or_default());
         let endpoint = tokens.next().unwrap_or("STATSZ");
+        let endpoints: &[&str] = match scope {
+            Some("ACCOUNT") => &ACCOUNT_ENDPOINTS,
+            _ => &SERVER_ENDPOINTS,
+        };
+        if !endpoints.contains(&endpoint) && !is_extension(message.subject) {
+            return false;
+        }
         let Some(reply) = message.reply else { return true };
         let Some(server) = self.0.upgrade() else {
             return false;

@@ -1,6 +1,6 @@
 //! The permissions of a connection between a leaf node and its hub, as one side enforces them.
 
-use natterjack_auth::access::{Action, Party, decide, is_internal};
+use natterjack_auth::access::{Action, Party, decide, is_extension, is_internal};
 use natterjack_auth::{Permissions, Rule, SubjectRules};
 use natterjack_proto::route::SubjectPermission;
 use natterjack_subject::is_literal;
@@ -125,9 +125,12 @@ impl Rules {
 
     /// Whether a rejected message on `subject` shows that the remote server ignores its permissions. That server cannot
     /// know this one's own deny entries or which responses are expected, and other versions treat internal subjects
-    /// differently.
+    /// and extensions differently.
     pub(super) fn is_publish_violation(&self, subject: &[u8]) -> bool {
-        !self.may_respond() && !is_internal(subject) && !allows(&self.agreed, Action::Publish, subject, None)
+        !self.may_respond()
+            && !is_internal(subject)
+            && !is_extension(subject)
+            && !allows(&self.agreed, Action::Publish, subject, None)
     }
 
     /// Like [`Self::is_publish_violation`], for rejected interest. nats-server announces every queue group of an

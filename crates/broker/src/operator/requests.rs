@@ -13,7 +13,7 @@ use super::{change, fetch, jwt_store, sync};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
-use crate::router::message::Routed;
+use crate::router::message::{Role, Routed};
 use crate::router::sub::{Service, Sub};
 use crate::system::{publish_json, server_info};
 
@@ -78,12 +78,13 @@ impl Service for RequestHandler {
                 match response {
                     Response::Json(body) => publish_json(&mut dispatcher, &reply, Some(b""), &body, None),
                     Response::Text(text) => {
-                        dispatcher.route(&Routed {
+                        let response = Routed {
                             subject: &reply,
                             reply: Some(b""),
                             body: text.as_bytes(),
                             ..Routed::default()
-                        });
+                        };
+                        dispatcher.route_once_as(Role::Reply, &response);
                     }
                 }
             }

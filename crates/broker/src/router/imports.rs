@@ -1,6 +1,7 @@
 //! Routing between accounts: requests through service imports, their responses, and messages through stream imports. A
 //! message continues on a dispatcher for the other account, which the first dispatcher owns.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use super::Encoded;
 use super::dispatcher::{Dispatcher, Mapped};
 use super::imported_copy::ImportedCopy;
 use super::latency::{self, LatencySample};
-use super::message::{Routed, Via};
+use super::message::{Role, Routed, Via};
 use super::request_info::{request_info, requester_info, with_request_info};
 use super::sub::{Sub, SubRef, Target};
 use super::trace::Crossing;
@@ -195,9 +196,18 @@ impl Dispatcher {
         self.broker.has_jetstream() || self.matches(to).plain.iter().any(is_gateway)
     }
 
+    /// The subject in the exporting account of a request on `to`; `None` if the request is discarded.
+    fn target_subject<'a>(&mut self, service: &'a Service, to: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let target = service.import.target(to);
+        let mappings = service.exporter.mappings();
+        let mapped = mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, &target));
+        // The import's transform may yield an empty subject.
+        mapped.subject(target).filter(|target| !target.is_empty())
+    }
+
     /// Sends a request to the service of another account.
     fn forward_request(&mut self, service: &Arc<Service>, message: &Routed<'_>, to: &[u8]) -> bool {
-        if service.replaces_jetstream && self.has_jetstream(to) {
+        if message.role == Role::Reply || (service.replaces_jetstream && self.has_jetstream(to)) {
             return false;
         }
         // Only the requester's server applies service imports.
@@ -205,17 +215,12 @@ impl Dispatcher {
         if message.is_from_route_or_gateway() || message.import_path.is_some_and(would_cycle) {
             return false;
         }
-        let import = &service.import;
-        let target_subject = import.target(to);
-        let mappings = service.exporter.mappings();
-        let mapped = mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, &target_subject));
-        // The import's transform may yield an empty subject.
-        let Some(target_subject) = mapped
-            .subject(target_subject)
-            .filter(|target_subject| !target_subject.is_empty())
-        else {
+        let Some(target_subject) = self.target_subject(service, to) else {
             return true;
         };
+        if !message.may_be_renamed(to, &target_subject) {
+            return false;
+        }
         let original = message.import_path.and_then(|path| path.requester);
         let requester = match original {
             None => requester_info(&self.broker, &self.account, message, service),
@@ -253,6 +258,7 @@ impl Dispatcher {
             via: message.via,
             import_path: Some(&import_path),
             has_request_info: false,
+            role: message.role_on(to),
         };
         let delivered = self.in_account(&service.exporter, |dispatcher| {
             store_imported(dispatcher, &target_subject, &request);
@@ -349,7 +355,7 @@ impl Dispatcher {
             ..*message
         };
         let delivered = self.in_account(&pending.account, |dispatcher| {
-            dispatcher.route_once_to(&pending.reply, &response)
+            dispatcher.route_relayed(&pending.reply, &response)
         });
         if !delivered {
             self.account.responses.remove(to);
@@ -403,6 +409,10 @@ impl Dispatcher {
                     encoded: Encoded::default(),
                 })
             });
+        // The import's transform has exceeded the length of a subject.
+        if imported_message.subject.is_empty() {
+            return false;
+        }
         let ImportedMessage {
             subject,
             encoded: inner,
@@ -411,6 +421,7 @@ impl Dispatcher {
         let subject: &[u8] = subject;
         let local_message = message.with_subject(to, subject);
         let delivered = match &local_sub.target {
+            Target::Service(_) | Target::Leaf(_) if !message.may_be_renamed(to, subject) => false,
             Target::Client(conn) => {
                 let outcome = self.deliver_to_client(local_sub, conn, &local_message, subject, inner);
                 if let Some(trace) = &self.trace {

@@ -213,12 +213,13 @@ impl Dispatcher {
     /// Routes an internal message, outside the trace of the current response.
     fn route_untraced(&mut self, subject: &[u8], body: &[u8]) {
         let trace = self.trace.take();
-        self.route(&Routed {
+        let message = Routed {
             subject,
             reply: Some(b""),
             body,
             ..Routed::default()
-        });
+        };
+        self.route_output(subject, &message);
         self.trace = trace;
     }
 

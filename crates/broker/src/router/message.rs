@@ -27,6 +27,19 @@ pub enum Via<'a> {
     Gateway,
 }
 
+/// Whether a message may act as a request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Role {
+    /// A client's message, or the server's own request.
+    #[default]
+    Request,
+    /// The server sends it to a destination that a user has set up. It reaches no API.
+    Output,
+    /// The server sends it to a reply subject, which no permission has checked. It reaches no API and no imported
+    /// service.
+    Reply,
+}
+
 /// A message that is being routed.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Routed<'a> {
@@ -52,6 +65,7 @@ pub struct Routed<'a> {
     /// Whether the request had a `Nats-Request-Info` header, which names its account. Requests from other servers may
     /// lack it.
     pub has_request_info: bool,
+    pub role: Role,
 }
 
 impl<'a> Routed<'a> {

@@ -18,7 +18,7 @@ use crate::account::Account;
 use crate::broker::Broker;
 use crate::operator;
 use crate::router::dispatcher::Dispatcher;
-use crate::router::message::Routed;
+use crate::router::message::{Role, Routed};
 use crate::router::sub::Sub;
 pub(crate) use active_servers::ActiveServers;
 use encoding::Encoding;
@@ -63,7 +63,7 @@ pub(crate) fn publish_json(
     encoding: Option<Encoding>,
 ) {
     with_message(subject, reply, body, encoding, |message| {
-        dispatcher.route(message)
+        dispatcher.route_once_as(Role::Output, message)
     });
 }
 

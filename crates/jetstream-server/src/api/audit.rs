@@ -95,7 +95,7 @@ pub(super) fn publish(
         o.omit("domain", &host.options().jetstream.domain);
     });
     // nats-server sends this advisory with an empty reply subject.
-    outbox.send(AUDIT_SUBJECT.as_bytes(), Some(b""), &[], &json);
+    outbox.publish(AUDIT_SUBJECT.as_bytes(), Some(b""), &[], &json);
 }
 
 /// Publishes a stream action advisory. `verb` goes into the subject, `action` into the body.

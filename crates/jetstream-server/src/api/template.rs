@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use natterjack_broker::router::dispatcher::Dispatcher;
-use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::meta::{Change, TemplateOf};
 use natterjack_jetstream::stream::template::{check_template, stream_name, stream_of};
@@ -60,7 +60,11 @@ impl Service for TemplateSub {
         let Ok(subject) = std::str::from_utf8(message.subject) else {
             return false;
         };
-        if !self.account.is_enabled() || self.account.stream(&stream_name(subject)).is_some() {
+        // Anyone can choose a reply subject, so a reply must not create a stream.
+        if message.role == Role::Reply
+            || !self.account.is_enabled()
+            || self.account.stream(&stream_name(subject)).is_some()
+        {
             return false;
         }
         let pending = PendingPublish {
@@ -112,6 +116,23 @@ fn subscribe(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<RequestQueue>>, tem
     account.template_subs.lock().insert(template.name.clone(), subs);
 }
 
+/// Checks that the account could create a stream of `template`. Templates have the same limit as streams.
+fn check_limits(account: &JsAccount, template: &Template) -> Result<(), ApiError> {
+    let Some(config) = &template.config else {
+        return Ok(());
+    };
+    let max = account
+        .environment
+        .load()
+        .allowances
+        .limits(config.num_replicas)?
+        .max_streams;
+    if usize::try_from(max).is_ok_and(|max| max > 0 && account.templates().len() >= max) {
+        return Err(errors::MAXIMUM_STREAMS_LIMIT);
+    }
+    account.check_resources(config)
+}
+
 /// Validates and stores a template, and subscribes to its subjects.
 async fn create_template(
     account: &Arc<JsAccount>,
@@ -125,6 +146,7 @@ async fn create_template(
         let exists = account.template(name).is_some();
         check_template(name, &params, exists, &configs.context(false))?
     };
+    check_limits(account, &template)?;
     let entry = TemplateOf {
         account: account.account.name.to_string(),
         template: template.clone(),

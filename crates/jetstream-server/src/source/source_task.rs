@@ -144,7 +144,7 @@ impl OriginRequest {
             return true;
         }
         let has_interest = outbox.has_interest(subject, None);
-        outbox.send(subject, Some(reply.as_bytes()), &request.headers, &request.body);
+        outbox.request(subject, Some(reply.as_bytes()), &request.headers, &request.body);
         outbox.dispatcher.flush();
         has_interest
     }
@@ -468,7 +468,7 @@ impl PendingAcks {
                 );
                 block.extend_from_slice(lines.as_bytes());
             }
-            outbox.send(&subject, None, &block, &[]);
+            outbox.publish(&subject, None, &block, &[]);
         }
         outbox.dispatcher.flush();
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use natterjack_broker::account::Account;
 use natterjack_broker::router::dispatcher::Dispatcher;
-use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::system;
 use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jetstream::{Delivery, Effects, SendResult, Stored};
@@ -54,6 +54,45 @@ impl Outbox {
     /// Creates a second `Outbox` for the same account, for use by another task.
     pub(super) fn sibling(&self) -> Self {
         Self::new(&self.host, &self.dispatcher.account)
+    }
+
+    fn send_as(
+        &mut self,
+        role: Role,
+        to: &[u8],
+        reply: Option<&[u8]>,
+        headers: &[u8],
+        payload: &[u8],
+    ) -> SendResult {
+        if to.is_empty() {
+            // An empty subject has no subscribers.
+            return SendResult::NoInterest;
+        }
+        let mut body = std::mem::take(&mut self.body);
+        body.clear();
+        body.extend_from_slice(headers);
+        body.extend_from_slice(payload);
+        let message = Routed {
+            subject: to,
+            reply,
+            headers_len: headers.len(),
+            body: &body,
+            ..Routed::default()
+        };
+        let is_delivered = self.dispatcher.route_once_as(role, &message);
+        self.body = body;
+        if is_delivered {
+            SendResult::Taken {
+                bytes: headers.len() + payload.len(),
+            }
+        } else {
+            SendResult::NoInterest
+        }
+    }
+
+    /// Sends the API request of a mirror or source.
+    pub(crate) fn request(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) {
+        self.send_as(Role::Request, to, reply, headers, payload);
     }
 
     /// Sends a request on behalf of the account that `headers` name. Such requests also reach foreign clusters.
@@ -137,7 +176,7 @@ impl Effects for Outbox {
         let bytes = message.body.len();
         let earlier = self.dispatcher.backpressure.take();
         // The deliver group determines interest, but as with any publish, all subscribers receive the message.
-        let is_delivered = self.dispatcher.route_to(delivery.to, None, &message);
+        let is_delivered = self.dispatcher.route_output(delivery.to, &message);
         self.body = body;
         let backpressure = std::mem::replace(&mut self.dispatcher.backpressure, earlier);
         self.blocked.retain(|(_, backpressure)| backpressure.is_full());
@@ -160,30 +199,11 @@ impl Effects for Outbox {
     }
 
     fn send(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
-        if to.is_empty() {
-            // An empty subject has no subscribers.
-            return SendResult::NoInterest;
-        }
-        let mut body = std::mem::take(&mut self.body);
-        body.clear();
-        body.extend_from_slice(headers);
-        body.extend_from_slice(payload);
-        let message = Routed {
-            subject: to,
-            reply,
-            headers_len: headers.len(),
-            body: &body,
-            ..Routed::default()
-        };
-        let is_delivered = self.dispatcher.route_once(&message);
-        self.body = body;
-        if is_delivered {
-            SendResult::Taken {
-                bytes: headers.len() + payload.len(),
-            }
-        } else {
-            SendResult::NoInterest
-        }
+        self.send_as(Role::Reply, to, reply, headers, payload)
+    }
+
+    fn publish(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
+        self.send_as(Role::Output, to, reply, headers, payload)
     }
 
     fn send_dead_letter(
@@ -198,7 +218,7 @@ impl Effects for Outbox {
             return SendResult::NoInterest;
         };
         let reply = inbox.reply_subject(consumer, seq);
-        self.send(to, Some(reply.as_bytes()), headers, payload)
+        self.publish(to, Some(reply.as_bytes()), headers, payload)
     }
 
     fn has_interest(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
@@ -210,7 +230,7 @@ impl Effects for Outbox {
     }
 
     fn advisory(&mut self, subject: &[u8], json: &[u8]) {
-        self.send(subject, None, &[], json);
+        self.publish(subject, None, &[], json);
     }
 
     fn wants_system_advisory(&self, subject: &[u8]) -> bool {

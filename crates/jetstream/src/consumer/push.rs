@@ -105,7 +105,7 @@ impl Consumer {
         subject.extend_from_slice(self.ack_prefix.strip_prefix(b"$JS.ACK.").unwrap_or_default());
         subject.push(b'.');
         subject.extend_from_slice(suffix.as_bytes());
-        fx.send(
+        fx.publish(
             self.config.deliver_subject.as_bytes(),
             Some(&subject),
             b"NATS/1.0 100 FlowControl Request\r\n\r\n",
@@ -146,7 +146,7 @@ impl Consumer {
                 block.extend_from_slice(b"\r\n");
             }
             block.extend_from_slice(b"\r\n");
-            fx.send(self.config.deliver_subject.as_bytes(), None, &block, &[]);
+            fx.publish(self.config.deliver_subject.as_bytes(), None, &block, &[]);
             if self.wants_acks() {
                 self.send_flow_request(fx);
             }

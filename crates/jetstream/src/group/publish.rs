@@ -227,7 +227,7 @@ impl StreamGroup {
         };
         if own {
             // nats-server sends this one with an empty reply subject.
-            fx.send(subject.as_bytes(), Some(b""), &[], &encode_event(None));
+            fx.publish(subject.as_bytes(), Some(b""), &[], &encode_event(None));
         }
         if system {
             fx.system_advisory(subject.as_bytes(), &encode_event(Some(&names.account)));

@@ -47,6 +47,6 @@ impl Stream {
         }
         block.extend_from_slice(b"\r\n");
         let payload = if headers_only { &[][..] } else { record.payload() };
-        fx.send(subject.as_bytes(), None, &block, payload);
+        fx.publish(subject.as_bytes(), None, &block, payload);
     }
 }

@@ -8,7 +8,7 @@ use crate::conn::Conn;
 use crate::link::leaf::link::Leaf;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::imports::OwnedImportPath;
-use crate::router::message::{Routed, Via, no_responders};
+use crate::router::message::{Role, Routed, Via, no_responders};
 use crate::router::no_responders::send_no_responders;
 
 #[derive(Debug)]
@@ -29,6 +29,7 @@ pub(super) struct OwnedMessage {
     from: Option<Arc<Conn>>,
     groups: Option<Box<[u8]>>,
     source: Source,
+    role: Role,
     import_path: Option<Box<OwnedImportPath>>,
     /// When the wait ends, monotonic nanoseconds.
     pub(super) deadline_ns: u64,
@@ -51,6 +52,7 @@ impl OwnedMessage {
                 Via::Leaf(leaf) => Source::Leaf(Arc::clone(leaf)),
                 Via::Gateway => Source::Gateway,
             },
+            role: message.role,
             import_path: message
                 .import_path
                 .map(|path| Box::new(OwnedImportPath::new(path))),
@@ -85,6 +87,7 @@ impl OwnedMessage {
                 Source::Gateway => Via::Gateway,
             },
             import_path: import_path.as_ref(),
+            role: self.role,
             ..Routed::default()
         };
         let delivered = dispatcher.route_once(&message);

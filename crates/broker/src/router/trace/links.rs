@@ -84,6 +84,9 @@ impl Dispatcher {
     /// changed.
     #[inline]
     pub(crate) fn route_inbound(&mut self, link: Link<'_>, subject: &[u8], to: &[u8], message: &Routed<'_>) {
+        if matches!(link, Link::Leaf(_)) && !message.may_be_renamed(subject, to) {
+            return;
+        }
         if message.headers_len > 0 && self.may_be_traced(message.headers()) {
             self.route_inbound_traced(link, subject, to, message);
         } else {

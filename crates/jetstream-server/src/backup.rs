@@ -1,6 +1,7 @@
 //! Sends a stream snapshot to a client in chunks, with a window of unacknowledged bytes. `natterjack-jetstream` defines
 //! the archive format.
 
+pub(crate) mod admission;
 pub(crate) mod cluster_restore;
 mod legacy_backup;
 pub(crate) mod restore;
@@ -119,7 +120,7 @@ pub(super) async fn send_snapshot(
         Ok(()) => sender.finish(),
         Err(status) => {
             let block = format!("NATS/1.0 {status}\r\n\r\n");
-            outbox.send(options.deliver_subject.as_bytes(), None, block.as_bytes(), &[]);
+            outbox.publish(options.deliver_subject.as_bytes(), None, block.as_bytes(), &[]);
         }
     }
     outbox.dispatcher.flush();
@@ -202,7 +203,7 @@ impl ChunkSender<'_> {
             self.index += 1;
             let reply = format!("{}.{size}.{}", self.ack_prefix, self.index);
             let to = self.options.deliver_subject.as_bytes();
-            self.outbox.send(to, Some(reply.as_bytes()), &[], chunk);
+            self.outbox.publish(to, Some(reply.as_bytes()), &[], chunk);
             self.outbox.dispatcher.flush();
         }
         self.buffer = chunks.remainder().to_vec();
@@ -212,7 +213,7 @@ impl ChunkSender<'_> {
     fn finish(&mut self) {
         let to = self.options.deliver_subject.as_bytes();
         if !self.buffer.is_empty() {
-            self.outbox.send(to, None, &[], &self.buffer);
+            self.outbox.publish(to, None, &[], &self.buffer);
         }
         // As in nats-server, a single-chunk snapshot ends with an empty message that has no status.
         let status: &[u8] = if self.index == 0 {
@@ -220,6 +221,6 @@ impl ChunkSender<'_> {
         } else {
             b"NATS/1.0 204\r\n\r\n"
         };
-        self.outbox.send(to, None, status, &[]);
+        self.outbox.publish(to, None, status, &[]);
     }
 }

@@ -2,14 +2,13 @@
 //! other streams, and the versions of the other servers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_broker::router::message::Routed;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, POLICY_PREFIX, PREFIX, publish_limits};
 use natterjack_jsapi::stream::StreamConfig;
-use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_jsapi::{ApiError, errors};
 use natterjack_ordering::loops::{self, Search};
 use natterjack_ordering::policy::StreamPolicies;
 use natterjack_proto::Headers;
@@ -127,55 +126,34 @@ pub(crate) async fn check_loops(
     }
 }
 
-/// Checks the consumers in an archive as if the client that restores it had created them.
-pub(crate) struct RestoreCheck {
-    pub(crate) account: Arc<JsAccount>,
-    pub(crate) rights: PublishRights,
-    pub(crate) stream: StreamConfig,
+/// Checks the settings of the archived consumer `name` as if the client that restores `stream` had requested them.
+pub(crate) fn check_restored(
+    account: &JsAccount,
+    rights: &PublishRights,
+    stream: &StreamConfig,
+    name: &str,
+    config: &ConsumerConfig,
+) -> Result<(), ApiError> {
+    let invalid = |why: String| errors::stream_restore(format_args!("consumer {name:?}: {why}"));
+    let host = &account.jetstream.host;
+    check_versions(host, config).map_err(invalid)?;
+    let active = host.broker.config.load();
+    let policies = StreamPolicies {
+        policies: active.consumer_policies.as_deref().unwrap_or_default(),
+        account: &account.account.name,
+        stream,
+    };
+    let mut expected = config.clone();
+    policies.apply(name, &mut expected);
+    // The archive's record of a policy counts only if this server has that policy too.
+    let policy_key = DEAD_LETTER.replacen(PREFIX, POLICY_PREFIX, 1);
+    let by_policy = config.metadata.get(&policy_key);
+    let unconfirmed = by_policy.filter(|_| by_policy != expected.metadata.get(&policy_key));
+    let mut subjects = config.metadata.get(DEAD_LETTER).into_iter().chain(unconfirmed);
+    subjects
+        .try_for_each(|subject| rights.check(account, subject))
+        .map_err(invalid)
 }
 
-impl RestoreCheck {
-    /// Checks the archive `entry` of the consumer `name`.
-    pub(crate) fn check(&self, name: &str, entry: &[u8]) -> Result<(), ApiError> {
-        let invalid = |why: String| errors::stream_restore(format_args!("consumer {name:?}: {why}"));
-        let parsed = json::from_slice::<ArchivedConfig>(entry);
-        let config = parsed
-            .map_err(|_| errors::stream_restore(format_args!("consumer {name:?} is not valid")))?
-            .0;
-        let host = &self.account.jetstream.host;
-        check_versions(host, &config).map_err(invalid)?;
-        let active = host.broker.config.load();
-        let policies = StreamPolicies {
-            policies: active.consumer_policies.as_deref().unwrap_or_default(),
-            account: &self.account.account.name,
-            stream: &self.stream,
-        };
-        let mut expected = config.clone();
-        policies.apply(name, &mut expected);
-        // The archive's record of a policy counts only if this server has that policy too.
-        let policy_key = DEAD_LETTER.replacen(PREFIX, POLICY_PREFIX, 1);
-        let by_policy = config.metadata.get(&policy_key);
-        let unconfirmed = by_policy.filter(|_| by_policy != expected.metadata.get(&policy_key));
-        let mut subjects = config.metadata.get(DEAD_LETTER).into_iter().chain(unconfirmed);
-        subjects
-            .try_for_each(|subject| self.rights.check(&self.account, subject))
-            .map_err(invalid)
-    }
-}
-
-/// The configuration in the archive entry of a consumer.
-#[derive(Default)]
-struct ArchivedConfig(ConsumerConfig);
-
-impl json::GoFields for ArchivedConfig {
-    fn encode_fields(&self, object: &mut json::write::ObjectWriter<'_>) {
-        object.keep("config", &self.0);
-    }
-
-    fn decode_field(&mut self, name: &str, value: &json::Json<'_>, cx: &mut json::Decoding) -> bool {
-        if name == "config" {
-            json::GoJson::decode(&mut self.0, value, cx);
-        }
-        name == "config"
-    }
-}
+/// A restore, as the functions that fill its stream take it.
+pub(crate) type RestoreCheck = std::sync::Arc<crate::backup::admission::Restore>;

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 
 use super::JetStream;
 use super::timings::Timings;
+use crate::backup::admission::Restores;
 use crate::instance::{StartError, banner};
 
 #[derive(Debug)]
@@ -25,6 +26,7 @@ pub struct Host {
     pub timings: Timings,
     /// The storage directory that was chosen for lack of a `store_dir`. A reload must not choose another.
     pub(crate) default_folder: OnceLock<PathBuf>,
+    pub(crate) restores: Restores,
     peers: OnceLock<Arc<Peers>>,
     jetstream: ArcSwapOption<JetStream>,
     /// Whether JetStream has been shut down permanently; locked during that shutdown.
@@ -37,6 +39,7 @@ impl Host {
             broker,
             timings: Timings::default(),
             default_folder: OnceLock::new(),
+            restores: Restores::default(),
             peers: OnceLock::new(),
             jetstream: ArcSwapOption::empty(),
             is_shut_down: tokio::sync::Mutex::default(),

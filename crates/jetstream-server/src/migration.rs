@@ -12,10 +12,11 @@ use futures_util::FutureExt as _;
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::archive::Entry;
 use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_jetstream::restore::ConsumerAdmission;
 use natterjack_jetstream::stream::{Context, check_restore};
 use natterjack_jsapi::stream::{StreamConfig, StreamState};
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_store::Snapshot;
+use natterjack_store::{Seq, Snapshot};
 use tokio::sync::mpsc;
 
 use super::account::JsAccount;
@@ -54,6 +55,29 @@ pub struct StoredStream {
     pub consumers: Vec<(ConsumerMeta, ConsumerState)>,
     /// Positions in the stream's sources, if it has any.
     pub sources: Option<SourcesState>,
+}
+
+/// Removes the `consumers` that could not be created on `stream`, and returns their names with the reasons. Their
+/// number is not limited, since they exist already.
+pub fn admit_consumers(
+    stream: &StreamConfig,
+    consumers: &mut Vec<(ConsumerMeta, ConsumerState)>,
+) -> Vec<(String, ApiError)> {
+    let mut environment = Environment::new("");
+    environment.limits.default_max_consumers = 0;
+    // Limits that were lowered later do not apply to existing consumers.
+    let stream = StreamConfig {
+        max_consumers: -1,
+        ..stream.clone()
+    };
+    let (mut admission, mut refused) = (ConsumerAdmission::new(environment, stream), Vec::new());
+    consumers.retain_mut(|(meta, state)| {
+        let admitted = admission.admit_files(meta, state);
+        admitted
+            .map_err(|why| refused.push((meta.name.clone(), why)))
+            .is_ok()
+    });
+    refused
 }
 
 /// Whether the stream's limits may have removed messages during the import.
@@ -98,6 +122,9 @@ async fn import_items(stream: Arc<Stream>, mut items: mpsc::Receiver<ImportItem>
                 consumers,
                 sources,
             } => {
+                if last_seq > Seq::LIMIT.0 {
+                    return Err(errors::stream_restore("its last sequence is out of range"));
+                }
                 let imported = stream.ask(|reply| ArchiveRequest::FinishImport {
                     last_seq,
                     last_ts_ns,

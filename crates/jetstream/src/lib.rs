@@ -19,6 +19,8 @@ pub mod filestore;
 mod group;
 pub mod limits;
 pub mod meta;
+#[doc(hidden)]
+pub mod restore;
 pub mod source;
 pub mod stream;
 #[cfg(test)]
@@ -31,6 +33,8 @@ pub use clock::Now;
 pub use command::Command;
 pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
+#[doc(hidden)]
+pub use group::consumer_limits;
 pub use group::{
     Admitted, ConsumerView, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer, Outcome,
     Proposal, StreamGroup, Ticket, check_form, pack_messages,

@@ -113,6 +113,28 @@ impl Charge {
         Ok(())
     }
 
+    /// Bytes that can be added without exceeding any limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn room(&self) -> u64 {
+        self.smallest(|limit| limit.max().saturating_sub(limit.used()))
+    }
+
+    /// The same if nothing were in use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capacity(&self) -> u64 {
+        self.smallest(Usage::max)
+    }
+
+    /// The smallest of `bytes` over the limits, for one replica.
+    fn smallest(&self, bytes: impl Fn(&Usage) -> u64) -> u64 {
+        let each = self
+            .weighted(1)
+            .filter_map(|(limit, replicas)| bytes(limit).checked_div(replicas));
+        each.min().unwrap_or(u64::MAX)
+    }
+
     /// Adds `more` bytes.
     pub fn add(&mut self, more: u64) {
         for (limit, more) in self.weighted(more) {
@@ -170,6 +192,7 @@ mod tests {
         stream.add(25);
         stream.set(20);
         assert_eq!((server.used(), account.used()), (20, 60));
+        assert_eq!((stream.room(), stream.capacity()), (13, 33));
         assert_eq!(stream.check(13), Ok(()));
         assert_eq!(stream.check(14), Err(errors::ACCOUNT_RESOURCES_EXCEEDED));
         drop(stream);

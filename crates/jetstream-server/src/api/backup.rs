@@ -1,21 +1,19 @@
 //! STREAM.SNAPSHOT and STREAM.RESTORE: validates the request, and spawns a task for the transfer.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use natterjack_jetstream::stream::check_restore;
-use natterjack_jsapi::request::{Restore, Snapshot};
-use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::request::{self, Snapshot};
 use natterjack_jsapi::subjects::is_reserved_destination;
 use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_net::spawn::run_blocking;
-use natterjack_subject::is_valid_literal;
+use natterjack_subject::routable::Routable;
 
 use super::{ApiTask, Request, audit};
-use crate::account::JsAccount;
+use crate::backup::admission::{Restore, check_config};
 use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
 use crate::backup::{self, SnapshotOptions};
-use crate::consumer_settings::{PublishRights, RestoreCheck};
 use crate::stream::requests::ArchiveRequest;
 
 /// Clamps a requested size in bytes; 0 selects the default.
@@ -40,7 +38,7 @@ impl ApiTask {
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let params: Snapshot = request.parse("JSApiStreamSnapshotRequest", self.account.is_strict())?;
         let deliver = params.deliver_subject.as_bytes();
-        if !is_valid_literal(deliver) || is_reserved_destination(deliver) {
+        if Routable::literal(deliver).is_err() || is_reserved_destination(deliver) {
             return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
         }
         let with_consumers = !params.no_consumers;
@@ -73,77 +71,74 @@ impl ApiTask {
 
     pub(super) fn restore(&mut self, request: &Request, name: &str) {
         match run_blocking(request.is_large(), || self.try_restore(request, name)) {
-            Ok(config) => {
+            Ok(restore) => {
                 let receiver = restore::subscribe(&self.account, name);
                 let advisories = audit::BackupAdvisories::new(&self.account, name, request);
                 advisories.restore_created(&mut self.outbox);
                 let mut out = Vec::new();
                 response::restore(&mut out, &receiver.subject);
                 self.respond(request, &out);
-                let account = Arc::clone(&self.account);
-                let rights = request.rights.clone();
-                tokio::spawn(async move {
-                    receive_and_restore(&account, config, rights, &receiver, &advisories).await;
-                    receiver.close(&account);
-                });
+                tokio::spawn(receive_and_restore(Arc::new(restore), receiver, advisories));
             }
             Err(error) => self.respond_error(request, "stream_restore_response", &error),
         }
     }
 
-    fn try_restore(&self, request: &Request, name: &str) -> Result<StreamConfig, ApiError> {
+    fn try_restore(&self, request: &Request, name: &str) -> Result<Restore, ApiError> {
         if request.is_empty() {
             return Err(errors::BAD_REQUEST);
         }
-        let mut params: Restore = request.parse("JSApiStreamRestoreRequest", self.account.is_strict())?;
+        let mut params: request::Restore =
+            request.parse("JSApiStreamRestoreRequest", self.account.is_strict())?;
         if params.config.name.is_empty() {
             name.clone_into(&mut params.config.name);
         }
         if params.config.name != name {
             return Err(errors::STREAM_MISMATCH);
         }
-        let configs = self.account.configs();
-        let context = configs.context(false);
-        check_restore(name, &params.config, &context, |config| {
-            self.account.check_resources(config)
-        })
+        let config = check_config(&self.account, &params.config)?;
+        Restore::begin(&self.account, config, request.rights.clone())
     }
+}
+
+/// Restores the complete archive in `path`, and returns the API response.
+async fn unpack(restore: &Arc<Restore>, path: PathBuf) -> Result<Vec<u8>, ApiError> {
+    let _turn = restore.shared.unpacking.acquire().await;
+    let account = &restore.account;
+    if let Some(node) = account.jetstream.cluster_node() {
+        return ClusterRestore { node, account }.run(path, restore).await;
+    }
+    let info = restore::restore_standalone(restore, path).await?;
+    let mut out = Vec::new();
+    response::record(&mut out, "stream_create_response", &info);
+    Ok(out)
 }
 
 /// Receives the chunks, restores the stream, and sends the result to the last chunk's reply subject. Sends nothing if
 /// the chunks stop arriving.
 async fn receive_and_restore(
-    account: &Arc<JsAccount>,
-    config: StreamConfig,
-    rights: PublishRights,
-    receiver: &ArchiveReceiver,
-    advisories: &audit::BackupAdvisories,
+    restore: Arc<Restore>,
+    receiver: ArchiveReceiver,
+    advisories: audit::BackupAdvisories,
 ) {
-    let Some(received) = receiver.receive(account).await else {
-        return;
+    let (account, name) = (&Arc::clone(&restore.account), restore.config.name.clone());
+    let Some(received) = receiver.receive(&restore).await else {
+        return receiver.close(account);
     };
+    let result = match received.path {
+        Ok(path) => unpack(&restore, path).await,
+        Err(error) => Err(error),
+    };
+    // The client may try again as soon as it has the response.
+    receiver.close(account);
+    drop(restore);
+    if let Err(error) = &result {
+        tracing::warn!(
+            "Restore of stream '{} > {name}' failed: {error}",
+            account.account.name
+        );
+    }
     let mut outbox = account.outbox();
-    let name = config.name.clone();
-    let check = RestoreCheck {
-        account: Arc::clone(account),
-        rights,
-        stream: config.clone(),
-    };
-    let result = match (received.path, account.jetstream.cluster_node()) {
-        (Err(error), _) => {
-            tracing::warn!(
-                "Restore of stream '{} > {name}' failed: {error}",
-                account.account.name
-            );
-            Err(errors::stream_restore(error))
-        }
-        (Ok(path), Some(node)) => ClusterRestore { node, account }.run(config, path, &check).await,
-        (Ok(path), None) => account.restore_stream(config, path, check).await.map(|info| {
-            let mut out = Vec::new();
-            response::record(&mut out, "stream_create_response", &info);
-            out
-        }),
-    };
     if result.is_ok() {
         audit::stream_action(&mut outbox, account, &name, "CREATED", "create");
     }

@@ -11,21 +11,22 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use natterjack_cluster::assignment::{by_preference, placement};
 use natterjack_jetstream::archive;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
 use natterjack_net::clock;
+use natterjack_net::spawn::run_blocking;
 use natterjack_peers::{PeerRequest, Topic};
 use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 use prost::Message;
 
 use super::super::account::JsAccount;
+use crate::backup::admission::{Restore, check_config};
 use crate::backup::restore::{RestoreTarget, restore_archive};
-use crate::consumer_settings::RestoreCheck;
 use crate::meta::requests::{self, StreamChange};
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
@@ -124,7 +125,7 @@ impl RestoreTarget for RemoteTarget<'_> {
         while items.peek().is_some() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while let Some(entry) = items.next_if(|_| bytes < CHUNK_BYTES) {
-                bytes += entry.headers.len() + entry.payload.len();
+                bytes += entry.name.len() + entry.headers.len() + entry.payload.len();
                 batch.push(ArchiveEntry {
                     name: entry.name,
                     ts_ns: entry.ts_ns,
@@ -212,12 +213,9 @@ impl ClusterRestore<'_> {
     ///
     /// # Errors
     /// Why the restore failed. The partly restored stream is deleted.
-    pub(crate) async fn run(
-        self,
-        config: StreamConfig,
-        path: PathBuf,
-        check: &RestoreCheck,
-    ) -> Result<Vec<u8>, ApiError> {
+    pub(crate) async fn run(self, path: PathBuf, restore: &Arc<Restore>) -> Result<Vec<u8>, ApiError> {
+        // Other streams may have been created while the archive arrived.
+        let config = run_blocking(true, || check_config(self.account, &restore.config))?;
         let members = placement::choose_near(self.node, None, None, &config).await?;
         let inactive = StreamConfig {
             subjects: Vec::new(),
@@ -233,33 +231,55 @@ impl ClusterRestore<'_> {
             .meta
             .commit(&create, errors::STREAM_NAME_EXIST_RESTORE_FAILED)
             .await?;
-        let result = self.fill_and_activate(group, config, path, check).await;
+        let result = self.fill_and_activate(group, config, path, restore).await;
         if result.is_err() {
-            let _ignored = self
-                .node
-                .meta
-                .commit(&Entry::Delete { group }, errors::STREAM_NOT_FOUND)
-                .await;
+            self.delete(group).await;
         }
         result
     }
 
+    /// Deletes the stream, and waits until the reachable servers have freed its storage.
+    async fn delete(self, group: u64) {
+        let assigned = self.node.meta.read(|registry| registry.group(group).cloned());
+        let deleted = self
+            .node
+            .meta
+            .commit(&Entry::Delete { group }, errors::STREAM_NOT_FOUND)
+            .await;
+        if let (Some(assigned), Ok(index)) = (assigned, deleted) {
+            let request = requests::AwaitDeleted { group, index };
+            let calls = assigned
+                .members
+                .iter()
+                .map(|server| self.node.send_request(*server, &request));
+            let _replies = join_all(calls).await;
+        }
+    }
+
     async fn fill_and_activate(
         self,
-
         group_id: u64,
         config: StreamConfig,
         path: PathBuf,
-        check: &RestoreCheck,
+        restore: &Arc<Restore>,
     ) -> Result<Vec<u8>, ApiError> {
         let assigned = self.node.meta.read(|registry| registry.group(group_id).cloned());
         let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
+        // Of two concurrent creations that fit only one by one, at least the later one sees the other here.
+        {
+            let configs = self.account.configs();
+            configs
+                .environment
+                .allowances
+                .check_count(&config, configs.streams())?;
+        }
+        restore.check_reservation(0)?;
         let target = RemoteTarget {
             node: self.node,
             assigned: Arc::clone(&assigned),
             leader: Mutex::default(),
         };
-        restore_archive(&target, path, check).await?;
+        restore_archive(&target, path, restore).await?;
         if self
             .account
             .configs()

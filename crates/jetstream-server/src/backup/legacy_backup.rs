@@ -8,10 +8,13 @@ use std::path::{Component, Path};
 
 use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE};
 use natterjack_jetstream::filestore::{Keys, StreamMeta};
+use natterjack_jetstream::restore::no_room;
 use natterjack_jsapi::json::GoJson as _;
-use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::stream::{Storage, StreamState};
+use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::{Disk as _, OsDisk};
 
+use super::admission::backup_bytes_max;
 use crate::migration::{NatsStoreError, messages, nats_store};
 use crate::time;
 
@@ -23,6 +26,14 @@ const MAGIC: &[u8] = b"ustar";
 const HEADER_BYTES_MAX: u64 = 64 * 1024;
 /// Limit for one file, which is read into memory. A block has 8 MiB, or one message of up to 64 MiB.
 const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Limit for a configuration or a consumer's state, which take many times their size in memory.
+const METADATA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Limit for all those files together.
+const METADATA_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Start of a block that is compressed with S2.
+const COMPRESSED_MAGIC: &[u8] = b"cmp\x01";
+/// Length of the checksum that ends a block.
+const CHECKSUM_BYTES: usize = 8;
 /// Disk space that a file and its folder may take beyond the content.
 const FILE_OVERHEAD_BYTES: u64 = 8 * 1024;
 
@@ -30,7 +41,7 @@ const FILE_OVERHEAD_BYTES: u64 = 8 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConvertError {
     #[error("error processing backup: {0}")]
-    Extract(io::Error),
+    Extract(#[from] ExtractError),
     /// Describes the first damage that was found.
     #[error("the backup is damaged: {0}")]
     DamagedMessages(String),
@@ -40,6 +51,67 @@ pub(crate) enum ConvertError {
     Unreadable(#[from] NatsStoreError),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// Why the files of a backup cannot be extracted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExtractError {
+    #[error("it exceeds the storage limit")]
+    NoRoom,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl ConvertError {
+    /// The API error for a stream in `storage`.
+    pub(super) fn for_client(self, storage: Storage) -> ApiError {
+        match self {
+            Self::Extract(ExtractError::NoRoom) => no_room(storage),
+            other => errors::stream_restore(other),
+        }
+    }
+}
+
+/// Bytes that the files of a backup may still take.
+#[derive(Clone, Copy)]
+struct Budget {
+    /// Their content when unpacked, by the account's and the server's limits.
+    content: u64,
+    disk: u64,
+    metadata: u64,
+}
+
+impl Budget {
+    fn take_content(&mut self, bytes: u64) -> Result<(), ExtractError> {
+        self.content = self.content.checked_sub(bytes).ok_or(ExtractError::NoRoom)?;
+        Ok(())
+    }
+
+    fn take_file(&mut self, size: u64, is_metadata: bool) -> Result<(), ExtractError> {
+        self.take_content(size + TAR_BLOCK_BYTES as u64)?;
+        let left = self.disk.checked_sub(size + FILE_OVERHEAD_BYTES);
+        self.disk = left.ok_or_else(|| io::Error::other("it needs more than half of the free disk space"))?;
+        if is_metadata {
+            let left = self.metadata.checked_sub(size + TAR_BLOCK_BYTES as u64);
+            let left = left.filter(|_| size <= METADATA_FILE_BYTES_MAX);
+            self.metadata = left.ok_or_else(|| io::Error::other("the consumers are too large"))?;
+        }
+        Ok(())
+    }
+
+    /// Counts what the block in `file` grows by when it is read, if it is compressed.
+    fn take_unpacked(&mut self, file: &[u8]) -> Result<(), ExtractError> {
+        let Some(rest) = file.strip_prefix(COMPRESSED_MAGIC) else {
+            return Ok(());
+        };
+        // A uvarint with the size comes first, which nothing verifies.
+        let start = rest.iter().position(|byte| *byte < 0x80).map_or(0, |at| at + 1);
+        let packed = rest.get(start..rest.len().saturating_sub(CHECKSUM_BYTES));
+        let (packed, size) = (packed.unwrap_or_default(), file.len() as u64);
+        let mut records = minlz::Reader::new(packed).take(self.content.saturating_add(size + 1));
+        let unpacked = io::copy(&mut records, &mut io::sink())?;
+        self.take_content(unpacked.saturating_sub(size))
+    }
 }
 
 /// A reader that reports end of file once its allowance of bytes is used up.
@@ -64,16 +136,23 @@ fn is_tar(path: &Path) -> bool {
 }
 
 /// Replaces the backup in `path` with an archive if it is a tar file. Temporary files have `path` as their name prefix.
-pub(super) fn convert(path: &Path) -> Result<(), ConvertError> {
+/// The stream has `room` bytes of storage.
+pub(super) fn convert(path: &Path, room: u64) -> Result<(), ConvertError> {
     if !is_tar(path) {
         return Ok(());
     }
     let scratch = path.with_extension("files");
     let (files, archive) = (scratch.join("stream"), scratch.join("archive"));
     // The extracted files, the archive and the restored stream each need about the same space.
-    let budget = path.parent().and_then(|store| OsDisk.free_bytes(store));
+    let free = path.parent().and_then(|store| OsDisk.free_bytes(store));
+    let budget = Budget {
+        content: backup_bytes_max(room),
+        disk: free.map_or(u64::MAX, |free| free / 2),
+        metadata: METADATA_BYTES_MAX,
+    };
     let converted = decompressed(path)
-        .and_then(|tar| extract(tar, &files, budget.map_or(u64::MAX, |free| free / 2)))
+        .map_err(ExtractError::Io)
+        .and_then(|tar| extract(tar, &files, budget))
         .map_err(ConvertError::Extract)
         .and_then(|()| pack(&files, &archive))
         .and_then(|()| Ok(fs::rename(&archive, path)?));
@@ -82,8 +161,8 @@ pub(super) fn convert(path: &Path) -> Result<(), ConvertError> {
     converted
 }
 
-/// Extracts the regular files of `tar` into `folder`, up to `budget` bytes.
-fn extract(tar: impl Read, folder: &Path, mut budget: u64) -> io::Result<()> {
+/// Extracts the regular files of `tar` into `folder`.
+fn extract(tar: impl Read, folder: &Path, mut budget: Budget) -> Result<(), ExtractError> {
     fs::create_dir_all(folder.join("msgs"))?;
     let allowance = Cell::new(HEADER_BYTES_MAX);
     let mut tar = tar::Archive::new(LimitedReader(tar, &allowance));
@@ -94,21 +173,22 @@ fn extract(tar: impl Read, folder: &Path, mut budget: u64) -> io::Result<()> {
         let mut parts = name.components().enumerate();
         let is_inside = parts.all(|(depth, part)| depth < 3 && matches!(part, Component::Normal(_)));
         if !is_inside || !entry.header().entry_type().is_file() || size > FILE_BYTES_MAX {
-            return Err(io::Error::other(format!("unexpected content {name:?}")));
+            return Err(io::Error::other(format!("unexpected content {name:?}")).into());
         }
-        let remaining = budget.checked_sub(size + FILE_OVERHEAD_BYTES);
-        budget =
-            remaining.ok_or_else(|| io::Error::other("it needs more than half of the free disk space"))?;
+        budget.take_file(size, !name.starts_with("msgs"))?;
         allowance.set(size + HEADER_BYTES_MAX);
+        let mut content = Vec::new();
+        if (entry.read_to_end(&mut content)? as u64) < size {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        budget.take_unpacked(&content)?;
         let path = folder.join(name);
         fs::create_dir_all(path.parent().unwrap_or(folder))?;
-        if io::copy(&mut entry, &mut File::create(&path)?)? < size {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        fs::write(path, content)?;
     }
     // Two empty blocks end a tar file. The reader stops at the first, but also stops silently if the file is truncated
     // between two entries, so check for the second.
-    tar.into_inner().read_exact(&mut [0; TAR_BLOCK_BYTES])
+    Ok(tar.into_inner().read_exact(&mut [0; TAR_BLOCK_BYTES])?)
 }
 
 /// Writes the stream in `files` as an archive. Fails on any damage, since a restore cannot report what it skipped.
@@ -169,6 +249,12 @@ mod tests {
 
     use super::*;
 
+    const AMPLE: Budget = Budget {
+        content: 1 << 20,
+        disk: u64::MAX,
+        metadata: METADATA_BYTES_MAX,
+    };
+
     /// A tar file with one entry of ten bytes. The name is set directly, since the library refuses to write invalid
     /// names.
     fn tar(name: &str, kind: EntryType) -> Vec<u8> {
@@ -187,11 +273,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("in");
         let good = tar("obs/c/o.dat", EntryType::Regular);
-        extract(&good[..], &folder, u64::MAX).unwrap();
+        extract(&good[..], &folder, AMPLE).unwrap();
         assert_eq!(fs::read(folder.join("obs/c/o.dat")).unwrap(), [7; 10]);
-        assert!(extract(&good[..], &folder, 9).is_err());
+        assert!(extract(&good[..], &folder, Budget { disk: 9, ..AMPLE }).is_err());
         for cut in [100, TAR_BLOCK_BYTES + 5, 2 * TAR_BLOCK_BYTES] {
-            assert!(extract(&good[..cut], &folder, u64::MAX).is_err(), "{cut}");
+            assert!(extract(&good[..cut], &folder, AMPLE).is_err(), "{cut}");
         }
         let outside = dir.path().join("out");
         for (name, kind) in [
@@ -199,9 +285,32 @@ mod tests {
             (outside.to_str().unwrap(), EntryType::Regular),
             ("link", EntryType::Symlink),
         ] {
-            let error = extract(&tar(name, kind)[..], &folder, u64::MAX).unwrap_err();
+            let error = extract(&tar(name, kind)[..], &folder, AMPLE).unwrap_err();
             assert!(error.to_string().contains("unexpected content"), "{error}");
         }
         assert!(!outside.exists());
+    }
+
+    #[test]
+    fn files_count_against_the_storage_limit_as_they_are_when_unpacked() {
+        let dir = tempfile::tempdir().unwrap();
+        let extracted = |block: &[u8]| {
+            let (mut header, mut builder) = (Header::new_ustar(), tar::Builder::new(Vec::new()));
+            header.set_size(block.len() as u64);
+            builder.append_data(&mut header, "msgs/1.blk", block).unwrap();
+            extract(&builder.into_inner().unwrap()[..], dir.path(), AMPLE)
+        };
+        let compressed = |bytes: usize| {
+            let mut writer = minlz::Writer::new([COMPRESSED_MAGIC, &[1]].concat());
+            writer.write_all(&vec![0; bytes]).unwrap();
+            writer.flush().unwrap();
+            [&writer.get_mut()[..], &[0; CHECKSUM_BYTES]].concat()
+        };
+        extracted(&compressed(1 << 19)).unwrap();
+        assert!(matches!(
+            extracted(&compressed(1 << 21)),
+            Err(ExtractError::NoRoom)
+        ));
+        assert!(matches!(extracted(&vec![0; 1 << 21]), Err(ExtractError::NoRoom)));
     }
 }

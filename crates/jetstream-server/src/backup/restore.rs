@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::future::Future;
-use std::io::{self, BufReader, Write as _};
+use std::io::{BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,16 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::Effects as _;
-use natterjack_jetstream::archive::{CONSUMERS, Entry, STATE, Unpacker};
-use natterjack_jsapi::stream::StreamState;
-use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_jetstream::archive::{Entry, Unpacker};
+use natterjack_jsapi::stream::StreamInfo;
+use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::mailbox::{Mailbox, MailboxQueue};
+use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
+use crate::backup::admission::{Content, Restore, check_config};
 use crate::backup::legacy_backup;
-use crate::consumer_settings::RestoreCheck;
 use crate::stream::Stream;
 use crate::stream::requests::ArchiveRequest;
 
@@ -93,30 +94,37 @@ pub(crate) fn subscribe(account: &JsAccount, name: &str) -> ArchiveReceiver {
 /// The end of a transfer.
 pub(crate) struct ReceivedArchive {
     /// The complete staging file, or why it could not be written.
-    pub(crate) path: io::Result<PathBuf>,
+    pub(crate) path: Result<PathBuf, ApiError>,
     pub(crate) bytes: u64,
     /// Reply subject of the last chunk taken, which gets the result.
     pub(crate) reply: Vec<u8>,
 }
 
 impl ArchiveReceiver {
-    /// Writes chunks to the staging file until the empty final chunk, or after an I/O error until a chunk that can be
+    /// Writes chunks to the staging file until the empty final chunk, or after an error until a chunk that can be
     /// answered. Returns `None` on a timeout.
-    pub(crate) async fn receive(&self, account: &JsAccount) -> Option<ReceivedArchive> {
+    pub(crate) async fn receive(&self, restore: &Restore) -> Option<ReceivedArchive> {
+        let room = restore.room().await;
         let mut bytes = 0;
-        let mut outbox = account.outbox();
+        let mut outbox = restore.account.outbox();
         let mut chunks = Chunks::default();
-        let mut file = File::create(&self.path);
+        let mut file = File::create(&self.path).map_err(errors::stream_restore);
         loop {
             timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
             self.mailbox.take(&mut chunks);
             for (reply, chunk) in chunks.0.drain(..) {
                 self.mailbox.release(queued_bytes(&reply, &chunk));
                 bytes += chunk.len() as u64;
-                file = file.and_then(|mut file| file.write_all(&chunk).map(|()| file));
+                file = file.and_then(|mut file| {
+                    restore.stage(chunk.len() as u64, room)?;
+                    file.write_all(&chunk).map_err(errors::stream_restore)?;
+                    Ok(file)
+                });
                 if chunk.is_empty() || (file.is_err() && !reply.is_empty()) {
                     outbox.dispatcher.flush();
-                    let path = file.and_then(|file| file.sync_data()).map(|()| self.path.clone());
+                    let sync =
+                        |file: File| run_blocking(true, || file.sync_data()).map_err(errors::stream_restore);
+                    let path = file.and_then(sync).map(|()| self.path.clone());
                     return Some(ReceivedArchive { path, bytes, reply });
                 }
                 if !reply.is_empty() {
@@ -131,7 +139,7 @@ impl ArchiveReceiver {
     pub(crate) fn close(&self, account: &JsAccount) {
         account.account.unsubscribe_all(&[Arc::clone(&self.sub)]);
         self.mailbox.close();
-        let _ignored = std::fs::remove_file(&self.path);
+        let _ignored = run_blocking(true, || std::fs::remove_file(&self.path));
     }
 }
 
@@ -146,17 +154,22 @@ pub(crate) fn remove_staging_files(folder: &Path) {
     }
 }
 
-/// Reads the next batch of archive entries.
-fn read_batch(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
-    while entries.len() < BATCH_MESSAGES
+/// Reads and admits the next batch of messages. It is empty at the end of the archive.
+fn read_batch(
+    unpacker: &mut Unpacker<BufReader<File>>,
+    content: &mut Content,
+) -> Result<Vec<Entry>, ApiError> {
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    while messages.len() < BATCH_MESSAGES
         && bytes < BATCH_BYTES
         && let Some(entry) = unpacker.next_entry().map_err(errors::stream_restore)?
     {
-        bytes += entry.headers.len() + entry.payload.len();
-        entries.push(entry);
+        if let Some(message) = content.admit(entry)? {
+            bytes += message.name.len() + message.headers.len() + message.payload.len();
+            messages.push(message);
+        }
     }
-    Ok(entries)
+    Ok(messages)
 }
 
 /// The stream that an archive is restored into, on this server or on another.
@@ -172,46 +185,53 @@ pub(crate) trait RestoreTarget: Sync {
     ) -> impl Future<Output = Result<(), ApiError>> + Send;
 }
 
+/// Restores the archive in `path` on a standalone server. Meanwhile the stream's name, subjects and storage are reserved.
+pub(crate) async fn restore_standalone(
+    restore: &Arc<Restore>,
+    path: PathBuf,
+) -> Result<StreamInfo, ApiError> {
+    let (account, config) = (&restore.account, &restore.config);
+    run_blocking(true, || {
+        let _reserving = restore.shared.reserving.lock();
+        // Other streams may have been created while the archive arrived.
+        check_config(account, config).map(|config| account.reserve_stream(config, ""))
+    })?;
+    let restored = account
+        .restore_stream(config.clone(), path, Arc::clone(restore))
+        .await;
+    if restored.is_err() && account.stream(&config.name).is_none() {
+        account.local_configs.write().remove(&config.name);
+    }
+    restored
+}
+
 /// Restores the archive in `path` into a new stream.
 pub(crate) async fn restore_archive(
     target: &impl RestoreTarget,
     path: PathBuf,
-    check: &RestoreCheck,
+    restore: &Arc<Restore>,
 ) -> Result<(), ApiError> {
+    let (room, storage) = (restore.room().await, restore.config.storage);
     let opened = tokio::task::spawn_blocking(move || {
-        legacy_backup::convert(&path).map_err(errors::stream_restore)?;
+        legacy_backup::convert(&path, room.free).map_err(|error| error.for_client(storage))?;
         File::open(path).map_err(errors::stream_restore)
     });
     let file = opened.await.map_err(errors::stream_restore)??;
-    let mut unpacker = Unpacker::new(BufReader::new(file));
-    let mut state = StreamState::default();
-    let mut consumers = Vec::new();
+    let (mut unpacker, mut content) = (Unpacker::new(BufReader::new(file)), Content::new(restore, room));
     loop {
         let read = tokio::task::spawn_blocking(move || {
-            let entries = read_batch(&mut unpacker);
-            (unpacker, entries)
+            let messages = read_batch(&mut unpacker, &mut content);
+            (unpacker, content, messages)
         });
-        let (returned, entries) = read.await.map_err(errors::stream_restore)?;
-        unpacker = returned;
-        let mut messages = Vec::new();
-        let entries = entries?;
-        if entries.is_empty() {
-            break;
-        }
-        for entry in entries {
-            let name = String::from_utf8_lossy(&entry.name).into_owned();
-            if entry.seq > 0 {
-                messages.push(entry);
-            } else if name == STATE {
-                state = json::from_slice(&entry.payload).map_err(errors::stream_restore)?;
-            } else if let Some(name) = name.strip_prefix(CONSUMERS) {
-                check.check(name, &entry.payload)?;
-                consumers.push((name.to_owned(), entry.payload));
+        let messages;
+        (unpacker, content, messages) = read.await.map_err(errors::stream_restore)?;
+        match messages? {
+            messages if messages.is_empty() => {
+                return target.finish(content.last_seq, content.consumers).await;
             }
+            messages => target.store_messages(messages).await?,
         }
-        target.store_messages(messages).await?;
     }
-    target.finish(state.last_seq, consumers).await
 }
 
 impl RestoreTarget for Arc<Stream> {

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use natterjack_jetstream::archive::Entry;
 use natterjack_jetstream::filestore::{Block, Found, Index, Keys, Layout, Message, Walk};
-use natterjack_subject::is_valid_literal;
+use natterjack_subject::routable::Routable;
 
 use super::error::NatsStoreError;
 use super::nats_store;
@@ -71,20 +71,32 @@ fn entry(message: &Message<'_>) -> Entry {
     }
 }
 
-fn report_lost(ranges: &[(u64, u64)], damage: &mut Vec<String>) {
-    for (first, last) in ranges.iter().take(REPORTED_RANGES_MAX) {
-        damage.push(if first == last {
-            format!("message {first} is damaged and left out")
+/// The ranges of sequences that are left out.
+#[derive(Default)]
+struct Missing {
+    /// Descriptions of the first ranges.
+    lines: Vec<String>,
+    further: u64,
+}
+
+impl Missing {
+    fn add(&mut self, first: u64, last: u64) {
+        if self.lines.len() == REPORTED_RANGES_MAX {
+            self.further += 1;
+        } else if first == last {
+            self.lines
+                .push(format!("message {first} is damaged and left out"));
         } else {
-            format!("messages {first} to {last} are damaged and left out")
-        });
+            self.lines
+                .push(format!("messages {first} to {last} are damaged and left out"));
+        }
     }
-    if let Some(more) = ranges
-        .len()
-        .checked_sub(REPORTED_RANGES_MAX)
-        .filter(|more| *more > 0)
-    {
-        damage.push(format!("and {more} further ranges of messages"));
+
+    fn report(self, damage: &mut Vec<String>) {
+        damage.extend(self.lines);
+        if self.further > 0 {
+            damage.push(format!("and {} further ranges of messages", self.further));
+        }
     }
 }
 
@@ -119,16 +131,18 @@ pub fn read(
     }
     drop(last);
     let mut read = ReadSummary::default();
-    let mut missing = Vec::new();
+    let mut missing = Missing::default();
     let mut walk = Walk::new(layout);
     for number in numbers {
         let mut entries = Vec::new();
         let block = blocks.open(number);
         let mut found = |found: Found<'_>| -> Result<(), NatsStoreError> {
             match found {
-                Found::Message(message) if is_valid_literal(message.subject) => entries.push(entry(&message)),
-                Found::Message(Message { seq, .. }) => missing.push((seq, seq)),
-                Found::Lost { first, last } => missing.push((first, last)),
+                Found::Message(message) if Routable::literal(message.subject).is_ok() => {
+                    entries.push(entry(&message))
+                }
+                Found::Message(Message { seq, .. }) => missing.add(seq, seq),
+                Found::Lost { first, last } => missing.add(first, last),
             }
             Ok(())
         };
@@ -138,13 +152,13 @@ pub fn read(
     }
     let layout = walk.end(&mut |found| -> Result<(), NatsStoreError> {
         if let Found::Lost { first, last } = found {
-            missing.push((first, last));
+            missing.add(first, last);
         }
         Ok(())
     })?;
     read.last_seq = layout.last_seq();
     read.last_ts_ns = layout.last_ts_ns();
     read.damage = blocks.damage;
-    report_lost(&missing, &mut read.damage);
+    missing.report(&mut read.damage);
     Ok(read)
 }

@@ -10,8 +10,9 @@ use super::StreamGroup;
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::config::{check, check_update, filters};
-use crate::consumer::{CheckContext, Limits, starts_without_scan};
+use crate::consumer::{CheckContext, Limits, replicas, starts_without_scan};
 use crate::effect::Effects;
+use crate::environment::Environment;
 use crate::limits::LONG_MESSAGES_MIN;
 
 /// Form of a create request, by its subject.
@@ -156,15 +157,8 @@ impl StreamGroup {
         if action == ConsumerAction::Update {
             return Err(errors::CONSUMER_DOES_NOT_EXIST);
         }
-        let own = self.stream.config().max_consumers;
-        let is_reached = |max| {
-            usize::try_from(max)
-                .is_ok_and(|max| (1..=self.consumers.len()).contains(&max) && self.consumers.counted() >= max)
-        };
-        let counted = !config.direct && !config.sourcing;
-        if counted && (is_reached(own) || is_reached(limits.max_consumers)) {
-            return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
-        }
+        let (stream, consumers) = (self.stream.config(), &self.consumers);
+        check_consumer_count(stream, &config, limits, consumers.len(), || consumers.counted())?;
         self.check_work_queue_overlap(&config, None)?;
         check_names_match()?;
         let named = if config.name.is_empty() {
@@ -251,40 +245,103 @@ impl StreamGroup {
         )))
     }
 
-    /// Checks that each message of a work queue matches at most one consumer.
     fn check_work_queue_overlap(&self, config: &ConsumerConfig, except: Option<u32>) -> Result<(), ApiError> {
-        if self.stream.config().retention != Retention::WorkQueue || config.direct || config.sourcing {
-            return Ok(());
-        }
-        // For an update, `check_update` rejects changes of these policies with other errors.
-        if except.is_none() {
-            if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
-                return Err(errors::CONSUMER_WQ_REQUIRES_EXPLICIT_ACK);
-            }
-            if config.deliver_policy != DeliverPolicy::All {
-                return Err(errors::CONSUMER_WQ_CONSUMER_NOT_DELIVER_ALL);
-            }
-        }
-        let wanted = filters(config);
-        let index = SubjectIndex::of(wanted.iter().map(|filter| filter.as_bytes()));
-        for id in self.consumers.ids().filter(|id| Some(*id) != except) {
-            // Consumers of mirrors and sources do not compete with workers.
-            let other = self.consumers.config(id);
-            let Some(other) = other.filter(|c| !c.direct && !c.sourcing) else {
-                continue;
-            };
-            // On an update, nats-server checks only whether filters are shared.
-            if wanted.is_empty() && except.is_some() {
-                break;
-            }
-            if wanted.is_empty() {
-                return Err(errors::CONSUMER_WQ_MULTIPLE_UNFILTERED);
-            }
-            let theirs = filters(other);
-            if theirs.is_empty() || theirs.iter().any(|t| index.overlapping(t.as_bytes()).is_some()) {
-                return Err(errors::CONSUMER_WQ_CONSUMER_NOT_UNIQUE);
-            }
-        }
-        Ok(())
+        let others = self.consumers.ids().filter(|id| Some(*id) != except);
+        let others = others.filter_map(|id| self.consumers.config(id));
+        check_work_queue_overlap(self.stream.config(), config, except.is_some(), others)
     }
+}
+
+/// Returns the limits for a consumer with `config`, beside the stream's `existing` ones. The tier depends on the
+/// consumer's replica count, not the stream's.
+///
+/// # Errors
+/// nats-server's error if the account has no limits for that tier.
+pub fn consumer_limits<'a>(
+    environment: &Environment,
+    stream: &StreamConfig,
+    config: &ConsumerConfig,
+    existing: impl Iterator<Item = &'a ConsumerConfig>,
+) -> Result<Limits, ApiError> {
+    let (server, allowances) = (&environment.limits, &environment.allowances);
+    let stream_replicas = stream.num_replicas.max(1);
+    let replicas = |config: &ConsumerConfig| replicas(config, stream.retention, stream_replicas);
+    // Mirrors and sources must also work in accounts without an R1 tier.
+    let tier_replicas = if config.direct {
+        stream_replicas
+    } else {
+        replicas(config)
+    };
+    let account = allowances.limits(tier_replicas)?;
+    let max_consumers = match account.max_consumers {
+        ..=0 if stream.max_consumers > 0 => 0,
+        ..=0 => server.default_max_consumers,
+        // The stream compares the limit with its consumers of all tiers, so add those of the other tiers.
+        max if allowances.has_tiers() => {
+            let others = existing.filter(|c| !c.direct && !c.sourcing && replicas(c) != tier_replicas);
+            max.saturating_add_unsigned(others.count() as u64)
+        }
+        max => max,
+    };
+    let first_positive = |a: i64, b: i64| if a > 0 { a } else { b };
+    Ok(Limits {
+        max_ack_pending: first_positive(account.max_ack_pending, server.max_ack_pending),
+        max_request_batch: server.max_request_batch,
+        max_consumers,
+    })
+}
+
+/// Checks that a stream with `all` consumers may get one with `config`. `counted` returns their number without those of
+/// mirrors and sources.
+pub(crate) fn check_consumer_count(
+    stream: &StreamConfig,
+    config: &ConsumerConfig,
+    limits: &Limits,
+    all: usize,
+    counted: impl Fn() -> usize,
+) -> Result<(), ApiError> {
+    let is_reached = |max| usize::try_from(max).is_ok_and(|max| (1..=all).contains(&max) && counted() >= max);
+    let is_counted = !config.direct && !config.sourcing;
+    if is_counted && (is_reached(stream.max_consumers) || is_reached(limits.max_consumers)) {
+        return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
+    }
+    Ok(())
+}
+
+/// Checks that each message of a work queue matches at most one consumer.
+pub(crate) fn check_work_queue_overlap<'a>(
+    stream: &StreamConfig,
+    config: &ConsumerConfig,
+    is_update: bool,
+    others: impl Iterator<Item = &'a ConsumerConfig>,
+) -> Result<(), ApiError> {
+    if stream.retention != Retention::WorkQueue || config.direct || config.sourcing {
+        return Ok(());
+    }
+    // For an update, `check_update` rejects changes of these policies with other errors.
+    if !is_update {
+        if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
+            return Err(errors::CONSUMER_WQ_REQUIRES_EXPLICIT_ACK);
+        }
+        if config.deliver_policy != DeliverPolicy::All {
+            return Err(errors::CONSUMER_WQ_CONSUMER_NOT_DELIVER_ALL);
+        }
+    }
+    let wanted = filters(config);
+    let index = SubjectIndex::of(wanted.iter().map(|filter| filter.as_bytes()));
+    // Consumers of mirrors and sources do not compete with workers.
+    for other in others.filter(|c| !c.direct && !c.sourcing) {
+        // On an update, nats-server checks only whether filters are shared.
+        if wanted.is_empty() && is_update {
+            break;
+        }
+        if wanted.is_empty() {
+            return Err(errors::CONSUMER_WQ_MULTIPLE_UNFILTERED);
+        }
+        let theirs = filters(other);
+        if theirs.is_empty() || theirs.iter().any(|t| index.overlapping(t.as_bytes()).is_some()) {
+            return Err(errors::CONSUMER_WQ_CONSUMER_NOT_UNIQUE);
+        }
+    }
+    Ok(())
 }

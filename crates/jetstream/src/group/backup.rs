@@ -8,7 +8,7 @@ use natterjack_jsapi::errors;
 use natterjack_jsapi::json::GoJson as _;
 use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{NewRecord, Seq, Snapshot, flags};
-use natterjack_subject::is_valid_literal;
+use natterjack_subject::routable::Routable;
 
 use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
@@ -16,11 +16,15 @@ use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::clamp_replicas;
 use crate::filestore::{ConsumerMeta, ConsumerState, SourcesState};
+use crate::restore::{no_room, stored_bytes};
 
 /// Messages packed at a time.
 const PACK_MESSAGES_MAX: usize = 256;
 /// Bytes packed at a time; one message may exceed them.
 const PACK_BYTES_MAX: usize = 1024 * 1024;
+
+/// Latest time stamp of a restored message: in the year 2116, so that ages and TTLs can be added to it.
+const TS_NS_MAX: i64 = 1 << 62;
 
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
 /// more.
@@ -72,21 +76,31 @@ impl StreamGroup {
     /// Stores a message from an archive.
     ///
     /// # Errors
-    /// If the message is invalid, or its sequence is not above the previous one.
+    /// If the message is invalid, its sequence is not above the previous one, or the account or the server is full.
     pub fn unpack_message(&mut self, entry: &Entry) -> Result<(), ApiError> {
         let bad = || errors::stream_restore("archive: invalid archive stream");
         let last = self.stream.overlay.last_seq;
-        if entry.seq <= last.0 || !is_valid_literal(&entry.name) {
+        let (seq, ts_ns) = (Seq(entry.seq), entry.ts_ns.clamp(0, TS_NS_MAX));
+        if seq <= last {
+            return Err(errors::stream_restore(format_args!(
+                "message sequence {seq} out of order"
+            )));
+        }
+        if seq > Seq::LIMIT || Routable::literal(&entry.name).is_err() {
             return Err(bad());
         }
-        let seq = Seq(entry.seq);
+        // Unlike a publish, a restore never exceeds the server's limit, which would refuse the other accounts.
+        let storage = self.stream.config().storage;
+        if stored_bytes(storage, entry) > self.stream.charge.room() {
+            return Err(no_room(storage));
+        }
         if seq != last.next() {
-            self.skip_sequences(seq.previous(), entry.ts_ns);
+            self.skip_sequences(seq.previous(), ts_ns);
         }
         let (record_flags, ttl_s) = self.stream.restored_flags(&entry.headers);
         let record = NewRecord {
             seq,
-            ts_ns: entry.ts_ns,
+            ts_ns,
             subject: &entry.name,
             headers: &entry.headers,
             payload: &entry.payload,
@@ -99,9 +113,9 @@ impl StreamGroup {
         if record_flags & flags::MSG_ID != 0
             && let Some(id) = crate::stream::value(&entry.headers, natterjack_jsapi::headers::MSG_ID)
         {
-            self.stream.dedup.insert(id, seq, entry.ts_ns);
+            self.stream.dedup.insert(id, seq, ts_ns);
         }
-        self.stream.mark_assigned(seq, entry.ts_ns);
+        self.stream.mark_assigned(seq, ts_ns);
         self.stream
             .add_in_flight(&entry.name, entry.headers.len(), entry.payload.len(), seq);
         Ok(())
@@ -111,13 +125,18 @@ impl StreamGroup {
     /// restored messages, so those must be applied first.
     ///
     /// # Errors
-    /// If a consumer cannot be decoded.
+    /// If `last` is out of range, or a consumer cannot be decoded.
     pub fn unpack_end(
         &mut self,
         last: u64,
         consumers: &[(String, Vec<u8>)],
         now: Now,
     ) -> Result<(), ApiError> {
+        if last > Seq::LIMIT.0 {
+            return Err(errors::stream_restore(format_args!(
+                "last sequence {last} is out of range"
+            )));
+        }
         if last > self.stream.overlay.last_seq.0 {
             self.skip_sequences(Seq(last), now.wall_ns);
         }
@@ -137,8 +156,9 @@ impl StreamGroup {
     /// Like [`Self::unpack_end`], for an import from nats-server's files. `last_ts_ns` is the timestamp of the last
     /// message.
     pub fn take_files(&mut self, last: u64, last_ts_ns: i64, consumers: Vec<(ConsumerMeta, ConsumerState)>) {
+        let last = last.min(Seq::LIMIT.0);
         if last > self.stream.overlay.last_seq.0 {
-            self.skip_sequences(Seq(last), last_ts_ns);
+            self.skip_sequences(Seq(last), last_ts_ns.clamp(0, TS_NS_MAX));
         }
         for (meta, state) in consumers {
             let created = self.consumers.from_files(meta, &state, last);
@@ -168,7 +188,7 @@ impl StreamGroup {
                     is_current
                 }
             });
-            if is_later && at.seq > 0 {
+            if is_later && (1..=Seq::LIMIT.0).contains(&at.seq) {
                 self.stream.origins.insert(key, at);
                 has_changed = true;
             }

@@ -36,7 +36,8 @@ mod unlogged;
 mod upstream;
 mod views;
 
-pub use admit::{Admitted, Form, check_form};
+pub use admit::{Admitted, Form, check_form, consumer_limits};
+pub(crate) use admit::{check_consumer_count, check_work_queue_overlap};
 pub use backup::pack_messages;
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use views::ConsumerView;

@@ -1,5 +1,6 @@
 //! Backup and restore over the API, and what advisories tell of them: which come, in which order, with which fields.
 
+mod admission;
 mod chunks;
 mod consistency;
 mod staging;

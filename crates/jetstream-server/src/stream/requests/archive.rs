@@ -5,6 +5,7 @@ use natterjack_jetstream::archive::{Entry, Packer};
 use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jsapi::stream::StreamState;
 use natterjack_jsapi::{ApiError, GoTime};
+use natterjack_net::spawn::run_blocking;
 use natterjack_store::LogIndex;
 
 use super::Reply;
@@ -62,7 +63,10 @@ impl ArchiveRequest {
                 last_seq,
                 consumers,
                 reply,
-            } => reply.send(group.unpack_end(last_seq, &consumers, time::now())),
+            } => {
+                let unpack = || group.unpack_end(last_seq, &consumers, time::now());
+                reply.send(run_blocking(!consumers.is_empty(), unpack));
+            }
             Self::FinishImport {
                 last_seq,
                 last_ts_ns,

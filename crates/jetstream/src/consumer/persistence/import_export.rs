@@ -5,6 +5,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json::Base64;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
+use natterjack_store::Seq;
 
 use super::checkpoint::{decode_tail, encode_list, encode_tail};
 use super::pending::Pending;
@@ -228,6 +229,76 @@ fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
     out
 }
 
+/// Whether the numbers of a `state` from outside leave room to be incremented.
+fn is_in_range(state: &State) -> bool {
+    let deliveries = state.pending.iter().map(|pending| pending.cseq);
+    let counts = state.redelivered.values().copied();
+    let mut counters = counts
+        .chain(deliveries)
+        .chain([state.next_cseq, state.floor.consumer]);
+    let pending = state.pending.iter().map(|pending| pending.sseq);
+    let mut sequences = state
+        .redelivered
+        .keys()
+        .copied()
+        .chain([state.floor.stream])
+        .chain(pending);
+    counters.all(|n| n < u64::MAX / 2)
+        && sequences.all(|seq| seq <= Seq::LIMIT.0)
+        && !state.pending.contains(0)
+}
+
+/// The same for a state from nats-server's files.
+pub(crate) fn is_state_in_range(file: &ConsumerState, config: &ConsumerConfig) -> bool {
+    file.delivered.stream <= Seq::LIMIT.0 && is_in_range(&from_file(file, config))
+}
+
+/// Decodes the exact state of an archived consumer.
+fn decode_exact(mut bytes: &[u8]) -> Option<State> {
+    // Pending messages that do not ascend would take quadratic time to insert. Their count is the fifth number.
+    let (count, numbers) = bytes.as_chunks::<8>().0.get(4..)?.split_first()?;
+    let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
+    let pending = numbers.iter().step_by(2).take(count);
+    pending
+        .is_sorted_by_key(|sseq| u64::from_le_bytes(*sseq))
+        .then_some(())?;
+    let mut state = State::decode(&mut bytes).filter(|state| (1..u64::MAX).contains(&state.next_sseq))?;
+    decode_tail(&mut bytes, &mut state);
+    state.owner = Owner::default();
+    let held = state.held.as_ref()?;
+    held.is_consistent(state.next_sseq, |sseq| state.pending.contains(sseq))
+        .then_some(state)
+}
+
+/// The archive entry of a consumer, with a state that is in range.
+pub(crate) struct DecodedConsumer {
+    pub(crate) config: ConsumerConfig,
+    state: State,
+}
+
+impl DecodedConsumer {
+    pub(crate) fn read(text: &[u8]) -> Option<Self> {
+        let ArchivedConsumer {
+            config,
+            state,
+            timestamps,
+            exact,
+        } = json::from_slice(text).ok()?;
+        let mut state = state?;
+        for (sseq, ts_ns) in timestamps {
+            restore_due_time(&mut state, &config, sseq, ts_ns);
+        }
+        if !exact.0.is_empty() {
+            state = decode_exact(&exact.0)?;
+        }
+        is_in_range(&state).then_some(Self { config, state })
+    }
+
+    pub(crate) fn write(&self, now: Now) -> Vec<u8> {
+        encode(&self.state, &self.config, now)
+    }
+}
+
 impl ConsumerMeta {
     /// The archive entry of this consumer with `state`.
     #[doc(hidden)]
@@ -253,43 +324,24 @@ impl Consumers {
 
     /// Decodes a consumer from an archive entry. `last` is the stream's last sequence.
     pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
-        let ArchivedConsumer {
-            config,
-            state,
-            timestamps,
-            exact,
-        } = json::from_slice(text).ok()?;
-        let mut state = state?;
-        for (sseq, ts_ns) in timestamps {
-            restore_due_time(&mut state, &config, sseq, ts_ns);
-        }
-        if !exact.0.is_empty() {
-            let bytes = &mut exact.0.as_slice();
-            state = State::decode(bytes).filter(|state| state.next_sseq < u64::MAX)?;
-            decode_tail(bytes, &mut state);
-            state.owner = Owner::default();
-            state
-                .held
-                .as_ref()
-                .filter(|held| held.is_consistent(state.next_sseq, |sseq| state.pending.contains(sseq)))?;
-        }
-        // An archive may hold anything, and these are incremented or decremented later.
-        let counts = state.redelivered.values().copied();
-        let highest = counts.chain([state.next_cseq, state.floor.consumer]).max()?;
-        (highest < u64::MAX / 2 && !state.pending.contains(0)).then_some(())?;
+        let DecodedConsumer { config, state } = DecodedConsumer::read(text)?;
         let meta = ConsumerMeta {
             created: GoTime(now.wall_ns),
             name: name.to_owned(),
             config,
         };
-        Some(self.created_from_state(meta, &state, last))
+        Some(self.created_from_state(meta, state, last))
     }
 
-    fn created_from_state(&mut self, meta: ConsumerMeta, state: &State, last: u64) -> Created {
+    fn created_from_state(&mut self, meta: ConsumerMeta, mut state: State, last: u64) -> Created {
+        // Nothing can be acknowledged before it was delivered.
+        let delivered = state.delivered();
+        state.floor.consumer = state.floor.consumer.min(delivered.consumer);
+        state.floor.stream = state.floor.stream.min(delivered.stream);
         let mut bytes = Vec::new();
         state.encode(&mut bytes);
         encode_list(&LastPerSubject::default(), last, &mut bytes);
-        encode_tail(state, &mut bytes);
+        encode_tail(&state, &mut bytes);
         Created {
             id: self.allocate_id(),
             name: meta.name,
@@ -302,7 +354,7 @@ impl Consumers {
     /// Converts a consumer from nats-server's files. `last` is the stream's last sequence.
     pub fn from_files(&mut self, meta: ConsumerMeta, state: &ConsumerState, last: u64) -> Created {
         let state = from_file(state, &meta.config);
-        self.created_from_state(meta, &state, last)
+        self.created_from_state(meta, state, last)
     }
 
     /// Converts the consumers to nats-server's files, in name order. Omits the consumers of mirrors and sources, which
@@ -358,6 +410,24 @@ mod tests {
         assert!(!is_accepted(u64::MAX, 1, 1));
         assert!(!is_accepted(0, 0, 1));
         assert!(!is_accepted(0, 1, u64::MAX));
+    }
+
+    #[test]
+    fn a_state_from_files_that_would_overflow_is_out_of_range() {
+        let is_accepted = |change: fn(&mut ConsumerState)| {
+            let mut file = ConsumerState::default();
+            file.delivered.stream = 5;
+            change(&mut file);
+            is_state_in_range(&file, &ConsumerConfig::default())
+        };
+        const LAST: Delivery = Delivery {
+            consumer_seq: u64::MAX,
+            ts_ns: 0,
+        };
+        assert!(is_accepted(|_| {}));
+        assert!(!is_accepted(|file| file.delivered.consumer = u64::MAX));
+        assert!(!is_accepted(|file| file.pending = [(1, LAST)].into()));
+        assert!(!is_accepted(|file| file.redelivered = [(u64::MAX, 1)].into()));
     }
 
     #[test]

@@ -3,6 +3,6 @@
 pub(super) mod checkpoint;
 pub(super) mod delta;
 mod held;
-mod import_export;
+pub(super) mod import_export;
 mod pending;
 pub(super) mod state;

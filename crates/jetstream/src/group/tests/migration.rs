@@ -1,8 +1,12 @@
 //! Consumers that move to another server, in an archive or in nats-server's files.
 
-use natterjack_jsapi::Nanos;
+use std::sync::Arc;
+
+use natterjack_jsapi::{Nanos, errors};
 
 use super::{SECOND, World};
+use crate::archive::Entry;
+use crate::usage::{Charge, Usage};
 
 fn filled() -> World {
     let mut world = World::new(|_| {});
@@ -67,4 +71,41 @@ fn restored_consumers_have_no_more_replicas_than_their_stream() {
     world.settle();
     let id = world.group.consumers().lookup("c").unwrap();
     assert_eq!(world.group.consumer_info(id, now).unwrap().config.num_replicas, 1);
+}
+
+fn message(subject: &str, seq: u64, ts_ns: i64) -> Entry {
+    Entry {
+        name: subject.into(),
+        seq,
+        ts_ns,
+        ..Entry::default()
+    }
+}
+
+#[test]
+fn restored_subjects_sequences_and_times_are_bounded() {
+    let mut world = World::new(|_| {});
+    for (subject, seq) in [("s.a\r\nPUB", 1), (&"s".repeat(60_000), 1), ("s.a", u64::MAX)] {
+        assert!(world.group.unpack_message(&message(subject, seq, 1)).is_err());
+    }
+    assert!(world.group.unpack_end(u64::MAX, &[], world.now).is_err());
+    world.group.unpack_message(&message("s.a", 1, i64::MIN)).unwrap();
+    world
+        .group
+        .unpack_message(&message("s.a", 1 << 62, i64::MAX))
+        .unwrap();
+    assert!(world.group.unpack_message(&message("s.a", 2, 1)).is_err());
+    world.settle();
+    let state = world.group.state();
+    assert_eq!((state.messages, state.last_ts.0), (2, 1 << 62));
+}
+
+#[test]
+fn a_restore_never_takes_the_server_beyond_its_limit() {
+    let mut world = World::new(|_| {});
+    let server = Arc::new(Usage::new(Some(100), errors::INSUFFICIENT_RESOURCES).allow_one_overrun());
+    world.group.stream.charge = Charge::new(vec![Arc::clone(&server)]);
+    let stored = (1..100).take_while(|seq| world.group.unpack_message(&message("s.a", *seq, 1)).is_ok());
+    assert!(stored.count() > 0);
+    assert!(server.used() <= 100, "{}", server.used());
 }

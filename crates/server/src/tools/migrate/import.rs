@@ -8,7 +8,7 @@ use std::sync::Arc;
 use natterjack_config::options::Options;
 use natterjack_jetstream::filestore::{Keys, SourcesState, StreamMeta};
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
-use natterjack_jetstream_server::migration::{ImportItem, messages};
+use natterjack_jetstream_server::migration::{ImportItem, admit_consumers, messages};
 use natterjack_jetstream_server::{JetStream, JsAccount};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::platform::platform;
@@ -22,6 +22,8 @@ use super::{
 use crate::command_line::print_stderr;
 
 const READ_AHEAD_BLOCKS: usize = 2;
+/// Why the reading of a stream ends when the store has refused it. The store's error is reported instead.
+const REFUSED: &str = "it was refused";
 
 pub(super) async fn run(args: &Args, options: Options) -> Result<Report, MigrateError> {
     let roots: Vec<PathBuf> = [&args.from]
@@ -164,7 +166,7 @@ fn read_stream(
     others: &[StreamDir],
     items: &mpsc::Sender<ImportItem>,
 ) -> Result<(messages::ReadSummary, usize), String> {
-    let refused = |_| std::io::Error::other("it was refused");
+    let refused = |_| std::io::Error::other(REFUSED);
     let mut send = |entries| {
         items
             .blocking_send(ImportItem::Messages(entries))
@@ -183,10 +185,10 @@ fn read_stream(
     let damage = damage
         .iter()
         .map(|(name, why)| format!("consumer {name} is left out: {why}"));
-    for (consumer, _) in &mut consumers {
-        consumer.config.num_replicas = consumer.config.num_replicas.min(config.num_replicas);
-    }
     read.damage.extend(damage);
+    for (name, why) in admit_consumers(config, &mut consumers) {
+        read.damage.push(format!("consumer {name:?} is left out: {why}"));
+    }
     let consumer_count = consumers.len();
     let sources = nats_store::sources(folder).unwrap_or_else(|why| {
         read.damage
@@ -216,14 +218,11 @@ async fn import_stream(stream: ImportPlan, report: &mut Report) -> Option<u64> {
     let title = stream.title;
     let (state, (read, consumers)) = match (imported, read) {
         (Ok(state), Ok(read)) => (state, read),
-        (Err(error), Ok(_)) => {
+        (imported, read) => {
+            let unreadable = read.err().filter(|why| why != REFUSED);
+            let why = unreadable.or_else(|| imported.err().map(|error| error.to_string()));
             report.line(title);
-            report.damage(format_args!("is left out: {error}"));
-            return None;
-        }
-        (_, Err(why)) => {
-            report.line(title);
-            report.damage(format_args!("is left out: {why}"));
+            report.damage(format_args!("is left out: {}", why.as_deref().unwrap_or(REFUSED)));
             return None;
         }
     };

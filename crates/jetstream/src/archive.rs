@@ -8,7 +8,12 @@
 
 use std::io::{ErrorKind, Read, Write};
 
-use minlz::{Reader, Writer};
+use minlz::Writer;
+
+use self::s2::Reader;
+
+#[doc(hidden)]
+pub mod s2;
 
 const MAGIC: &[u8; 8] = b"NATSARC1";
 /// Name of the entry with the stream's state.

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Component, Path};
 
-use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE};
+use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE, s2};
 use natterjack_jetstream::filestore::{Keys, StreamMeta};
 use natterjack_jetstream::restore::no_room;
 use natterjack_jsapi::json::GoJson as _;
@@ -108,7 +108,7 @@ impl Budget {
         let start = rest.iter().position(|byte| *byte < 0x80).map_or(0, |at| at + 1);
         let packed = rest.get(start..rest.len().saturating_sub(CHECKSUM_BYTES));
         let (packed, size) = (packed.unwrap_or_default(), file.len() as u64);
-        let mut records = minlz::Reader::new(packed).take(self.content.saturating_add(size + 1));
+        let mut records = s2::Reader::new(packed).take(self.content.saturating_add(size + 1));
         let unpacked = io::copy(&mut records, &mut io::sink())?;
         self.take_content(unpacked.saturating_sub(size))
     }
@@ -126,7 +126,7 @@ impl<R: Read> Read for LimitedReader<'_, R> {
 }
 
 fn decompressed(path: &Path) -> io::Result<impl Read + use<>> {
-    Ok(minlz::Reader::new(BufReader::new(File::open(path)?)))
+    Ok(s2::Reader::new(BufReader::new(File::open(path)?)))
 }
 
 fn is_tar(path: &Path) -> bool {

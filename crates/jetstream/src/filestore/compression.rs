@@ -4,18 +4,13 @@
 use super::block::BadBlock;
 use super::checksum::LEN as SUM;
 use super::fields::Fields;
+use crate::archive::s2::{SKIPPED, read_chunk, unpacked_len};
 
 const MAGIC: &[u8; 3] = b"cmp";
 /// S2, the only supported algorithm.
 const S2: u8 = 1;
-/// Maximum uncompressed size of an S2 chunk, bytes.
-const CHUNK_MAX: usize = 4 << 20;
 /// Maximum block size, bytes. The last message may take a block beyond its usual size.
 const BLOCK_MAX: usize = 256 << 20;
-/// Kinds of chunks. Those from `SKIPPED` on hold no data.
-const COMPRESSED: u8 = 0;
-const PLAIN: u8 = 1;
-const SKIPPED: u8 = 0x80;
 /// Replaces an unreadable chunk, and never parses as a record.
 const DAMAGED: [u8; 64] = [0xff; 64];
 
@@ -54,24 +49,4 @@ fn next_chunk<'a>(chunks: &mut Fields<'a>) -> Option<(u8, &'a [u8])> {
     let head = chunks.u32()?.to_le_bytes();
     let len = u32::from_le_bytes([head[1], head[2], head[3], 0]);
     Some((head[0], chunks.bytes(usize::try_from(len).ok()?)?))
-}
-
-/// The size that a chunk claims to have, if its kind and that size are valid.
-fn unpacked_len(kind: u8, chunk: &[u8]) -> Option<usize> {
-    let data = chunk.get(4..)?;
-    match kind {
-        PLAIN => Some(data.len()),
-        COMPRESSED => Some(minlz::decode_len(data).ok()?.0).filter(|len| *len <= CHUNK_MAX),
-        _ => None,
-    }
-}
-
-fn read_chunk(kind: u8, chunk: &[u8]) -> Option<Vec<u8>> {
-    let (sum, data) = chunk.split_first_chunk()?;
-    unpacked_len(kind, chunk)?;
-    let data = match kind {
-        PLAIN => data.to_vec(),
-        _ => minlz::decode(data).ok()?,
-    };
-    (minlz::crc::crc(&data) == u32::from_le_bytes(*sum)).then_some(data)
 }

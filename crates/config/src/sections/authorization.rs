@@ -39,10 +39,10 @@ pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Diagnostics)
     }
     // An empty `users` array counts too.
     let has_users = map.keys().any(|name| name.eq_ignore_ascii_case("users"));
-    let single = auth.user.is_some() || auth.password.is_some();
-    if single && auth.token.is_some() {
+    if (auth.user.is_some() || auth.password.is_some()) && auth.token.is_some() {
         f.error(value, "Cannot have a user/pass and token");
-    } else if single && has_users {
+    } else if auth.user.is_some() && has_users {
+        // A password alone is no conflict: it may be a variable named `PASS` that the users refer to.
         f.error(value, "Can not have a single user/pass and a users array");
     } else if auth.token.is_some() && has_users {
         f.error(value, "Can not have a token and a users array");

@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
-use natterjack_net::platform::platform;
+use natterjack_net::platform::{Platform, platform};
 use natterjack_store::{Cipher, Encryption, Key};
 
 pub use error::{DirectoryError, StorageError};
@@ -176,13 +176,13 @@ pub(crate) fn is_short_of_space(folder: &Path) -> bool {
     rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
 }
 
-/// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
+/// The memory and file storage limits. They default to 75% of the available memory, and to 75% of the disk space that
 /// is free or already used by the store.
 pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
         .max_memory_bytes
-        .unwrap_or_else(|| machine_memory() / 4 * 3);
+        .unwrap_or_else(|| available_memory() / 4 * 3);
     let disk = configured.max_store_bytes.unwrap_or_else(|| {
         rustix::fs::statvfs(folder).map_or(1 << 40, |s| {
             let free = s.f_bavail.saturating_mul(s.f_frsize);
@@ -192,13 +192,18 @@ pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     (memory, disk)
 }
 
-/// The machine's memory, or `GOMEMLIMIT` if that is less. Operators of nats-server set that variable in containers.
-fn machine_memory() -> u64 {
-    let machine = platform().machine_memory_bytes();
-    let limit = std::env::var("GOMEMLIMIT").ok();
-    limit
-        .and_then(|text| parse_go_bytes(&text))
-        .map_or(machine, |limit| limit.min(machine))
+fn available_memory() -> u64 {
+    memory_within(platform(), std::env::var("GOMEMLIMIT").ok().as_deref())
+}
+
+/// The least of the machine's memory, the control group's limit and `go_limit`, the value of `GOMEMLIMIT`. Operators of
+/// nats-server set that variable in containers.
+fn memory_within(platform: &dyn Platform, go_limit: Option<&str>) -> u64 {
+    let limits = [platform.memory_limit_bytes(), go_limit.and_then(parse_go_bytes)];
+    limits
+        .into_iter()
+        .flatten()
+        .fold(platform.machine_memory_bytes(), u64::min)
 }
 
 /// Parses a size as the Go runtime parses `GOMEMLIMIT`: an integer with an optional suffix `B`, `KiB`, `MiB`, `GiB` or
@@ -222,10 +227,7 @@ const BUDGET_DIVISOR: u64 = 16;
 /// Memory budget for the indexes of all file streams, bytes.
 pub(crate) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
-    let budget = configured.unwrap_or_else(|| {
-        let (machine, limit) = (machine_memory(), platform().memory_limit_bytes());
-        machine.min(limit.unwrap_or(machine)) / BUDGET_DIVISOR
-    });
+    let budget = configured.unwrap_or_else(|| available_memory() / BUDGET_DIVISOR);
     usize::try_from(budget).unwrap_or(usize::MAX)
 }
 
@@ -239,6 +241,28 @@ mod tests {
         let error = sync_folder(Path::new("/proc/self")).unwrap_err();
         assert!(error.to_string().contains("cannot sync folders"), "{error}");
         sync_folder(&std::env::temp_dir()).unwrap();
+    }
+
+    #[test]
+    fn the_lowest_memory_limit_applies() {
+        struct Container(Option<u64>);
+        impl Platform for Container {
+            fn machine_memory_bytes(&self) -> u64 {
+                1000
+            }
+            fn memory_limit_bytes(&self) -> Option<u64> {
+                self.0
+            }
+        }
+        for (group, go_limit, bytes) in [
+            (None, None, 1000),
+            (Some(400), None, 400),
+            (Some(400), Some("300"), 300),
+            (Some(400), Some("500"), 400),
+            (Some(u64::MAX), Some("off"), 1000),
+        ] {
+            assert_eq!(memory_within(&Container(group), go_limit), bytes);
+        }
     }
 
     #[test]

@@ -66,7 +66,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "",
         example: "1GB",
         reload: Reload::Custom("may grow, once set"),
-        about: "Memory for streams; without it three quarters of the machine's.",
+        about: "Memory for streams; without it three quarters of the machine's, or of the control group's limit.",
         read: |_, value, js, f| js.max_memory_bytes = bytes("max_mem_store", value, f),
     },
     Key {

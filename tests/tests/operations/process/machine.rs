@@ -295,7 +295,10 @@ fn native_and_portable_calls_do_the_same() -> Outcome {
             let limit = &varz(&server).await?["jetstream"]["config"]["max_memory"];
             let machine = bytes_in("/proc/meminfo", "MemTotal:")?;
             // A container may show a smaller machine in `/proc` than the system call does.
-            assert!(limit.as_u64() >= Some(machine / 4 * 3), "{limit} of {machine}");
+            let memory = lowest_group_limit()?
+                .filter(|_| portable != "1")
+                .map_or(machine, |group| group.min(machine));
+            assert!(limit.as_u64() >= Some(memory / 4 * 3), "{limit} of {memory}");
 
             let mut signal = tokio::process::Command::new(&link);
             signal
@@ -309,4 +312,23 @@ fn native_and_portable_calls_do_the_same() -> Outcome {
         }
         Ok(())
     })
+}
+
+/// The lowest memory limit of this process's control groups and their ancestors.
+#[cfg(target_os = "linux")]
+fn lowest_group_limit() -> Outcome<Option<u64>> {
+    let mut limits = Vec::new();
+    for line in std::fs::read_to_string("/proc/self/cgroup")?.lines() {
+        let group = std::path::Path::new(line.rsplit(':').next().unwrap_or_default());
+        for group in group.ancestors().map(std::path::Path::display) {
+            for file in [
+                format!("{group}/memory.max"),
+                format!("memory{group}/memory.limit_in_bytes"),
+            ] {
+                let text = std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).unwrap_or_default();
+                limits.extend(text.trim().parse::<u64>());
+            }
+        }
+    }
+    Ok(limits.into_iter().min())
 }

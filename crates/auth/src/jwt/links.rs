@@ -25,14 +25,20 @@ pub struct Drafts {
 /// The subject of a private export, and the Unix time at which its activation expires.
 type ActivatedExport<'a> = (&'a str, i64);
 
-/// Services that the system account exports whatever its JWT lists. The fourth token is the importer's key.
+/// Services that the system account exports unless its JWT has an export that covers them. The fourth token is the importer's key.
 const SYSTEM_EXPORTS: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CONNZ", "$SYS.REQ.ACCOUNT.*.STATZ"];
 
-fn system_export(subject: &str) -> Export {
-    Export {
-        token_position: 4,
-        responses: Responses::Stream,
-        ..Export::service(subject)
+fn add_system_exports(exports: &mut Vec<Export>) {
+    for subject in SYSTEM_EXPORTS {
+        let covers =
+            |own: &Export| own.kind == Kind::Service && is_subset(subject.as_bytes(), own.subject.as_bytes());
+        if !exports.iter().any(covers) {
+            exports.push(Export {
+                token_position: 4,
+                responses: Responses::Stream,
+                ..Export::service(subject)
+            });
+        }
     }
 }
 
@@ -112,8 +118,7 @@ impl Trust {
             let mut draft = Draft::new(key);
             draft.exports = exports.filter_map(|claims| export(claims, key)).collect();
             if *key == self.system_account {
-                // A second export of the same subject replaces the first, but keeps its token position.
-                draft.exports.splice(0..0, SYSTEM_EXPORTS.map(system_export));
+                add_system_exports(&mut draft.exports);
             }
             drafts.insert(key, draft);
         }

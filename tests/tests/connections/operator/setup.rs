@@ -156,6 +156,35 @@ fn an_account_imports_only_its_own_pages_from_the_system_account() -> Outcome {
 }
 
 #[test]
+fn an_export_of_the_system_account_may_open_the_pages_of_all_accounts() -> Outcome {
+    run(async {
+        let (operator, account) = (Operator::default(), KeyPair::new_account());
+        let system = operator.system.public_key();
+        let imports = ["CONNZ", "STATZ"].map(|page| {
+            let (subject, local) = (format!("$SYS.REQ.ACCOUNT.*.{page}"), format!("{page}.*"));
+            json!({"type": "service", "account": system, "subject": subject, "local_subject": local})
+        });
+        let exports = json!({"exports": [{"type": "service", "subject": "$SYS.REQ.ACCOUNT.*.>"}]});
+        let config = format!(
+            "operator: \"{}\"\nresolver: MEMORY\nresolver_preload {{ {system}: \"{}\", {}: \"{}\" }}",
+            operator.token()?,
+            operator.account(&operator.system, exports)?,
+            account.public_key(),
+            operator.account(&account, json!({"imports": imports}))?,
+        );
+        let server = Server::with_config(&config).await?;
+        let user = connect(&server, &credentials(&account, json!({}))?).await?;
+        let _administrator = connect(&server, &operator.administrator()?).await?;
+        for page in ["CONNZ", "STATZ"] {
+            let answer = user.request(format!("{page}.{system}"), "".into()).await?;
+            let answer: Value = serde_json::from_slice(&answer.payload)?;
+            assert!(answer["data"].is_object(), "{answer}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn an_unusable_push_leaves_the_account_as_it_is() -> Outcome {
     run(async {
         let (operator, account, folder) = (Operator::default(), KeyPair::new_account(), tempfile::tempdir()?);

@@ -1,6 +1,7 @@
 //! HTTP monitoring: the server's state as JSON in nats-server's format, and as Prometheus metrics.
 
 pub(crate) mod accountz;
+mod connections;
 pub(crate) mod connz;
 pub(crate) mod console;
 pub(crate) mod cpu;
@@ -17,10 +18,10 @@ pub(crate) mod varz;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::body::Body as _;
 use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -30,18 +31,16 @@ use natterjack_net::format::{escape, extend};
 use natterjack_net::listen::{self, Incoming, Listener};
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::sync::Notify;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::server::Server;
+use connections::{Activity, Connections, Watched};
 use console::{HttpClient, index};
 use links::{gatewayz, leafz, routez};
 use query::Query;
 
-/// How long a connection may take to send its first request, as in nats-server.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest request line with its headers, bytes. A proxy in front of the console may add large cookies.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// The endpoints counted in `http_req_stats` of `/varz`.
 const COUNTED_PATHS: [&str; 13] = [
@@ -117,60 +116,63 @@ pub(crate) fn host(broker: &Broker) -> &str {
 }
 
 async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool) {
+    let mut connections = Connections::default();
     loop {
-        // Monitoring may use the reserved file descriptors, so that it can show why clients are refused.
-        let Incoming { stream, address, .. } = listener.next().await;
+        let Incoming { stream, address, .. } = connections.accept(&mut listener).await;
         let server = Arc::clone(&server);
         let client = HttpClient {
             address,
             is_encrypted,
         };
-        if is_encrypted {
-            tokio::spawn(serve_encrypted(server, stream, client));
-        } else {
-            tokio::spawn(serve(server, stream, client));
-        }
+        connections.spawn(stream, |stream, activity| async move {
+            if is_encrypted {
+                Box::pin(serve_encrypted(server, stream, &activity, client)).await;
+            } else {
+                serve(server, stream, &activity, client).await;
+            }
+        });
     }
 }
 
 /// Serves an HTTPS connection, with the certificate of the client port.
-async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, client: HttpClient) {
+async fn serve_encrypted(server: Arc<Server>, stream: Watched, activity: &Activity, client: HttpClient) {
     let config = server.broker.config.load_full();
     let Some(endpoint) = config.client_tls() else {
         return;
     };
     let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.material().monitoring));
-    if let Ok(Ok(stream)) = timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
-        serve(server, stream, client).await;
+    if let Ok(stream) = acceptor.accept(stream).await {
+        activity.on_handshake();
+        serve(server, stream, activity, client).await;
     }
 }
 
-/// Serves the requests of one connection, and closes it if the first does not arrive in time.
-async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
-    let requested = Notify::new();
+/// Serves the requests of one connection.
+async fn serve(
+    server: Arc<Server>,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    activity: &Activity,
+    client: HttpClient,
+) {
     let service = service_fn(|request| {
-        requested.notify_one();
         let server = Arc::clone(&server);
         async move {
+            // Not earlier: a pipelined request must not lift the write timeout of the response before it.
+            activity.on_request();
             let path = path(&server.broker, &request).to_owned();
-            Ok::<_, Infallible>(if console::serves(&server, &path) {
+            let response = if console::serves(&server, &path) {
                 Box::pin(console::handle(&server, &path, request, client)).await
             } else {
                 respond(handle(&server, &request).await)
-            })
+            };
+            activity.on_response(response.body().size_hint().lower());
+            Ok::<_, Infallible>(response)
         }
     });
-    let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-    let mut serving = std::pin::pin!(serving);
-    let first = async {
-        tokio::select! {
-            _closed = &mut serving => false,
-            () = requested.notified() => true,
-        }
-    };
-    if timeout(FIRST_REQUEST_TIMEOUT, first).await == Ok(true) {
-        let _closed = serving.await;
-    }
+    let _closed = hyper::server::conn::http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
 }
 
 /// The request path without `http_base_path`. A path outside that prefix matches no endpoint.

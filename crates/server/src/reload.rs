@@ -4,7 +4,8 @@
 //! loads certificates and OCSP staples, rejects changes that need a restart, and opens the new log destination. Only
 //! then does it swap in the new [`ActiveConfig`], update routes and leaf nodes, and revalidate all connections.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use natterjack_broker::active_config::activation::{activate, revalidate_connections};
@@ -67,7 +68,8 @@ fn load(server: &Server) -> Result<(Settings, LoadedTls), ReloadError> {
     if !server.config_source.has_file() {
         return Err(ReloadError::NoFile);
     }
-    let (mut settings, tls) = server.config_source.load()?;
+    let (mut settings, mut tls) = server.config_source.load()?;
+    keep_bound_ports(server, &mut settings, &mut tls);
     operator::retain_fetched_accounts(&server.broker, &mut settings);
     Ok((settings, tls))
 }
@@ -141,6 +143,50 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
         mqtt::review_retained(broker, mqtt, &previous);
     }
     Ok(digest)
+}
+
+/// Restores each configured port whose new value means the listener that is open: the port that -1 has picked, or -1.
+fn keep_bound_ports(server: &Server, updated: &mut Settings, tls: &mut LoadedTls) {
+    let (broker, config) = (&server.broker, server.broker.config.load());
+    let bound = |address: &OnceLock<SocketAddr>| address.get().map(|address| i64::from(address.port()));
+    let keep = |new: &mut i32, old: i32, bound: Option<i64>| {
+        if old != 0 && bound.is_some_and(|bound| *new == -1 || i64::from(*new) == bound) {
+            *new = old;
+        }
+    };
+    keep(
+        &mut updated.options.port,
+        config.options.port,
+        bound(&broker.listening),
+    );
+    let monitoring = bound(&server.monitoring);
+    keep(
+        &mut updated.options.http_port,
+        config.options.http_port,
+        monitoring,
+    );
+    keep(
+        &mut tls.clients.encryption.https_port,
+        config.tls.encryption.https_port,
+        monitoring,
+    );
+    let mqtt = mqtt::settings(broker, server.mqtt.get().map(Arc::as_ref));
+    keep(&mut updated.mqtt.port, config.mqtt.port, mqtt["port"].as_i64());
+    if let Some((new, old)) = updated.cluster.as_mut().zip(broker.cluster.get()) {
+        keep(&mut new.port, old.options.port, bound(&old.listening));
+    }
+    if let Some((new, old)) = updated.gateways.as_mut().zip(broker.gateways.get()) {
+        keep(&mut new.port, old.options.port, bound(&old.listening));
+    }
+    if let Some((new, old)) = updated.leafnodes.as_mut().zip(broker.leafnodes.get()) {
+        keep(&mut new.port, old.options.port, bound(&old.listening));
+    }
+    let loaded = tls.clients.websocket.iter_mut().map(|port| &mut port.options);
+    if let Some(old) = &config.tls.websocket {
+        for new in loaded.chain(&mut updated.websocket) {
+            keep(&mut new.port, old.options.port, bound(&broker.websockets));
+        }
+    }
 }
 
 /// Opens the log's new destination, which may block.

@@ -179,6 +179,42 @@ fn options_that_need_a_restart_change_nothing() -> Outcome {
 }
 
 #[test]
+fn a_reload_may_name_the_ports_that_were_picked() -> Outcome {
+    run(async {
+        let config = |[http, cluster, gateway, leaf, websocket]: [i64; 5]| {
+            format!(
+                "http: \"127.0.0.1:{http}\"\ncluster {{ name: C, listen: \"127.0.0.1:{cluster}\" }}
+                 gateway {{ name: C, listen: \"127.0.0.1:{gateway}\" }}\nleafnodes {{ listen: \"127.0.0.1:{leaf}\" }}
+                 websocket {{ listen: \"127.0.0.1:{websocket}\", no_tls: true }}\naccounts {{ S {{}} }}\nsystem_account: S\n"
+            )
+        };
+        let options = Options {
+            config: Some(config([-1; 5])),
+            bare: true,
+            ..Options::default()
+        };
+        let mut server = Server::launch(options).await?;
+        let page = server.page("/varz").await?;
+        let varz: serde_json::Value = serde_json::from_str(page.split_once("\r\n\r\n").ok_or("no head")?.1)?;
+        let picked = [
+            "/http_port",
+            "/cluster/cluster_port",
+            "/gateway/port",
+            "/leaf/port",
+            "/websocket/port",
+        ]
+        .map(|field| {
+            varz.pointer(field)
+                .and_then(serde_json::Value::as_i64)
+                .unwrap_or(0)
+        });
+        assert!(picked.iter().all(|port| *port > 0), "{picked:?}");
+        server.reload(&config(picked)).await?;
+        server.reload(&config([-1; 5])).await
+    })
+}
+
+#[test]
 fn a_route_handshake_does_not_outlast_a_reload_of_its_settings() -> Outcome {
     run(async {
         if is_original().await? {

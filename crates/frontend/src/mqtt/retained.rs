@@ -161,6 +161,8 @@ impl Client {
             return;
         };
         if payload.is_empty()
+            // Old nats-servers stored topics with DEL, which no client can publish to any more, or clear.
+            || subject.contains(&0x7f)
             || topic::is_reserved_for(filter.as_bytes(), subject)
             || !self.conn.may_receive(subject, subject, None)
         {

@@ -158,6 +158,22 @@ async fn qos_2_is_withheld_where_it_is_rejected() -> Outcome {
 }
 
 #[tokio::test]
+async fn an_old_retained_message_with_del_in_its_topic_is_skipped() -> Outcome {
+    let server = Server::with_config(CONFIG).await?;
+    let (mut lamp, mut panel) = lamp_and_panel(&server).await?;
+    let old = json!({"subject": "t.\x7f", "topic": "t/\x7f", "flags": 1, "msg": "b24="});
+    let nats = server.client().await?;
+    nats.request("$MQTT.rmsgs.t.\x7f", old.to_string().into()).await?;
+    retain(&mut lamp, "t/one", "on").await?;
+    panel.subscribe("t/+", QoS::AtMostOnce).await?;
+    assert_eq!(
+        panel.packet().await?,
+        (0x31, [text("t/one"), b"on".to_vec()].concat())
+    );
+    Ok(())
+}
+
+#[tokio::test]
 async fn streams_of_old_servers_are_converted() -> Outcome {
     let server = Server::with_config(CONFIG).await?;
     let nats = server.client().await?;

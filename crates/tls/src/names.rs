@@ -8,7 +8,11 @@ use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
 
 use crate::attribute_text;
 
-/// Whether `constraints` allow `name`. Only constraints of the same kind apply to a name.
+/// Attributes of which only the last one becomes part of a user's name: the common name and the serial number.
+const SINGLE_VALUED: [&str; 2] = ["2.5.4.3=", "2.5.4.5="];
+
+/// Whether `constraints` allow `name`. Only constraints of the same kind apply to a name, so it must be well-formed:
+/// users are found by the text of any name, and a host name could otherwise be passed off as an e-mail address.
 pub(crate) fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     let verdicts = |subtrees: &Option<Vec<GeneralSubtree<'_>>>, is_excluded| -> Vec<Option<bool>> {
         let is_invalid = |name: &GeneralName<'_>| matches!(name, GeneralName::Invalid(..));
@@ -21,8 +25,29 @@ pub(crate) fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) 
     // A name that cannot be compared passes neither list.
     let permitted = verdicts(&constraints.permitted_subtrees, false);
     let excluded = verdicts(&constraints.excluded_subtrees, true);
-    (permitted.is_empty() || permitted.contains(&Some(true)))
+    is_well_formed(name)
+        && (permitted.is_empty() || permitted.contains(&Some(true)))
         && excluded.iter().all(|one| *one == Some(false))
+}
+
+/// Whether `name` has the syntax of its kind. No text passes as two kinds, or reads as a distinguished name.
+fn is_well_formed(name: &GeneralName<'_>) -> bool {
+    let consists_of = |text: &str, signs: &[u8]| {
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
+    };
+    match name {
+        GeneralName::DNSName(name) => is_domain(name.strip_prefix("*.").unwrap_or(name)),
+        GeneralName::RFC822Name(email) => email
+            .split_once('@')
+            .is_some_and(|(local, domain)| consists_of(local, b".!#$%&'*+-/?^_`{|}~") && is_domain(domain)),
+        GeneralName::URI(uri) => uri
+            .split_once(':')
+            .is_some_and(|(scheme, _)| consists_of(scheme, b"+-.")),
+        _ => true,
+    }
 }
 
 /// Whether `name` is in the subtree `base`; `None` if they cannot be compared.
@@ -45,11 +70,28 @@ fn compare(name: &GeneralName<'_>, base: &GeneralName<'_>, is_excluded: bool) ->
         }
         (GeneralName::RFC822Name(email), GeneralName::RFC822Name(base)) => email_matches(email, base),
         (GeneralName::URI(uri), GeneralName::URI(base)) => host(uri).map(|host| is_within(host, base)),
-        (GeneralName::DirectoryName(name), GeneralName::DirectoryName(base)) => {
-            Some(normalized(name)?.starts_with(&normalized(base)?))
-        }
+        (GeneralName::DirectoryName(name), GeneralName::DirectoryName(base)) => Some(directory_matches(
+            &normalized(name)?,
+            &normalized(base)?,
+            is_excluded,
+        )),
         _ => None,
     }
+}
+
+/// Whether the directory name `name` is in the subtree `base`. This is stricter than RFC 5280, since a subject is mapped
+/// to a user in any order of its attributes, and by its last common name only.
+fn directory_matches(name: &[Vec<String>], base: &[Vec<String>], is_excluded: bool) -> bool {
+    let mut required = base.iter().flatten();
+    if is_excluded {
+        return required.all(|attribute| name.iter().flatten().any(|own| own == attribute));
+    }
+    let is_overridden = |attribute: &String| {
+        let kind = SINGLE_VALUED.iter().find(|kind| attribute.starts_with(**kind));
+        let last = kind.and_then(|kind| name.iter().flatten().rfind(|own| own.starts_with(kind)));
+        last.is_some_and(|last| last != attribute)
+    };
+    name.starts_with(base) && !required.any(is_overridden)
 }
 
 /// The RDNs of a directory name, normalized to ignore string type, case and spacing.
@@ -108,6 +150,56 @@ fn is_within(domain: &str, base: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_cannot_be_passed_off_as_an_unconstrained_kind() {
+        let base = GeneralName::IPAddress(&[10, 0, 0, 0, 255, 0, 0, 0]);
+        let constraints = NameConstraints {
+            permitted_subtrees: Some(vec![GeneralSubtree { base }]),
+            excluded_subtrees: None,
+        };
+        for (text, expected) in [
+            ("admin.example", [true, false, false]),
+            ("*.example", [true, false, false]),
+            ("first.last+tag@example", [false, true, false]),
+            ("spiffe://admin@example", [false, false, true]),
+            ("urn:uuid:1", [false, false, true]),
+            ("CN=admin", [false; 3]),
+            ("CN=admin@example", [false; 3]),
+            ("CN=spiffe://example", [false; 3]),
+            ("", [false; 3]),
+        ] {
+            let kinds = [GeneralName::DNSName, GeneralName::RFC822Name, GeneralName::URI];
+            assert_eq!(
+                kinds.map(|kind| allows(&constraints, &kind(text))),
+                expected,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_subject_cannot_leave_its_subtree_by_repeating_or_reordering() {
+        let name = |text: &str| -> Vec<Vec<String>> {
+            let text = text.replace("CN", "2.5.4.3").replace('O', "2.5.4.10");
+            text.split(',').map(|part| vec![part.to_owned()]).collect()
+        };
+        for (base, subject, is_permitted, is_excluded) in [
+            ("CN=team", "CN=team,O=a", true, true),
+            ("CN=team", "CN=team,CN=admin", false, true),
+            ("O=a", "O=a,CN=users,CN=anna", true, true),
+            ("O=a,CN=admin", "CN=admin,O=a", false, true),
+            ("CN=admin", "CN=x,CN=admin", false, true),
+            ("O=a,CN=admin", "O=b,CN=admin", false, false),
+        ] {
+            let matches = |is_excluded| directory_matches(&name(subject), &name(base), is_excluded);
+            assert_eq!(
+                [false, true].map(matches),
+                [is_permitted, is_excluded],
+                "{subject}"
+            );
+        }
+    }
 
     #[test]
     fn names_are_compared_by_whole_labels() {

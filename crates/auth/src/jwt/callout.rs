@@ -183,6 +183,10 @@ pub struct Approval {
     pub issuer: String,
     /// When the connection expires.
     pub expires: Option<Expiry>,
+    /// Maximum subscriptions on the connection.
+    pub max_subscriptions: Option<u64>,
+    /// Maximum size of a message's headers and payload, in bytes.
+    pub max_payload: Option<u64>,
     /// The service that responded.
     service: Service,
     /// The state of the client's account when the response was verified.
@@ -213,18 +217,22 @@ impl Approval {
             return Err(Refusal::Issuer);
         }
         let rights = effective_claims(&self.token, account, &target, now)?;
-        let own = permissions(&rights.publish, &rights.subscribe, rights.responses.as_ref());
         let mut renewed = Self {
             service: service.clone(),
             target,
             ..self.clone()
         };
-        renewed.grant(own);
+        renewed.grant(&rights);
         Ok(renewed)
     }
 
-    /// Sets the permissions and the expiry from the JWT's `own` permissions and the account.
-    fn grant(&mut self, own: Option<Permissions>) {
+    /// Sets the permissions, the limits and the expiry from the JWT's `rights` and the account.
+    fn grant(&mut self, rights: &UserClaims) {
+        // An omitted limit reads as 0. Services that omit them work with nats-server 2.15.1, which ignores these limits.
+        let limit = |value: i64| u64::try_from(value).ok().filter(|value| *value > 0);
+        self.max_subscriptions = limit(rights.max_subscriptions);
+        self.max_payload = limit(rights.max_payload);
+        let own = permissions(&rights.publish, &rights.subscribe, rights.responses.as_ref());
         let target = &self.target;
         self.identity.permissions = own.map(Arc::new).or_else(|| target.default_permissions.clone());
         let account_s = target.tenant.as_ref().map_or(0, |tenant| tenant.claims.expires_s);
@@ -397,7 +405,6 @@ impl Exchange {
             Refusal::Kind => format!("Authorized user on account {account:?} using invalid connection type"),
             other => other.to_string(),
         })?;
-        let own = permissions(&body.publish, &body.subscribe, body.responses.as_ref());
         let issuer = if user.body.issuer_account.is_empty() {
             &name
         } else {
@@ -412,12 +419,14 @@ impl Exchange {
             },
             issuer,
             expires: None,
+            max_subscriptions: None,
+            max_payload: None,
             service: self.service.clone(),
             target,
             token: Box::new(user),
             until_s: left_s.map_or(0, |left| now.unix_s + i64::from(left)),
         };
-        approval.grant(own);
+        approval.grant(&body);
         Ok(approval)
     }
 

@@ -79,10 +79,8 @@ impl Broker {
             if let Some(max) = account.limits.lock().max_payload {
                 info.max_payload = i64::try_from(max).unwrap_or(i64::MAX);
             }
-            let admission = conn.state.lock().admission.clone();
-            if let Some(max) = admission.and_then(|admission| admission.max_payload) {
-                info.max_payload = info.max_payload.min(i64::try_from(max).unwrap_or(i64::MAX));
-            }
+            let max = conn.state.lock().user_limits().cap_payload(usize::MAX);
+            info.max_payload = info.max_payload.min(i64::try_from(max).unwrap_or(i64::MAX));
         }
         info
     }

@@ -27,6 +27,7 @@ use natterjack_proto::{Connect, Info};
 use parking_lot::Mutex;
 
 use crate::account::Account;
+use crate::login::limits::UserLimits;
 use crate::router::sub::Sub;
 pub use close::CloseReason;
 
@@ -60,6 +61,10 @@ pub struct ConnState {
 }
 
 impl ConnState {
+    pub(crate) fn user_limits(&self) -> UserLimits {
+        UserLimits::new(self.admission.as_deref(), self.approval.as_deref())
+    }
+
     /// The client's JWT, unless it is a bearer token, which must stay secret.
     pub fn jwt(&self) -> Option<String> {
         let is_signed = self

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use natterjack_auth::jwt::callout::Approval;
 use natterjack_auth::jwt::{Admission, Expiry};
 use natterjack_net::clock;
 use natterjack_proto::ServerError;
@@ -24,22 +25,42 @@ pub const fn expiry_error(expiry: Expiry) -> ServerError {
     }
 }
 
-/// The lowest of the server's, the account's and the JWT's payload limits, bytes.
-pub fn max_payload(server_limit: usize, account: &Account, token: Option<&Admission>) -> usize {
-    let account_limit = account.limits.lock().max_payload;
-    let jwt_limit = token.and_then(|token| usize::try_from(token.max_payload?).ok());
-    account_limit
-        .into_iter()
-        .chain(jwt_limit)
-        .fold(server_limit, usize::min)
+/// The limits in a user's JWT, whether the client has presented it or an auth callout has issued it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UserLimits {
+    subscriptions: Option<u64>,
+    payload_bytes: Option<u64>,
 }
 
-/// The lowest of the server's, the account's and the JWT's subscription limits. A server limit of 0 is unlimited.
-pub fn max_subscriptions(server_limit: u64, account: &Account, token: Option<&Admission>) -> Option<u64> {
+impl UserLimits {
+    pub fn new(admission: Option<&Admission>, approval: Option<&Approval>) -> Self {
+        let presented = admission.map(|jwt| (jwt.max_subscriptions, jwt.max_payload));
+        let issued = approval.map(|jwt| (jwt.max_subscriptions, jwt.max_payload));
+        let (subscriptions, payload_bytes) = issued.or(presented).unwrap_or_default();
+        Self {
+            subscriptions,
+            payload_bytes,
+        }
+    }
+
+    /// The lower of `limit` and the user's payload limit, bytes.
+    pub fn cap_payload(self, limit: usize) -> usize {
+        let own = self.payload_bytes.and_then(|bytes| usize::try_from(bytes).ok());
+        own.map_or(limit, |own| own.min(limit))
+    }
+}
+
+/// The lowest of the server's, the account's and the user's payload limits, bytes.
+pub fn max_payload(server_limit: usize, account: &Account, user: UserLimits) -> usize {
+    let account_limit = account.limits.lock().max_payload;
+    user.cap_payload(account_limit.map_or(server_limit, |limit| limit.min(server_limit)))
+}
+
+/// The lowest of the server's, the account's and the user's subscription limits. A server limit of 0 is unlimited.
+pub fn max_subscriptions(server_limit: u64, account: &Account, user: UserLimits) -> Option<u64> {
     let server_limit = Some(server_limit).filter(|max| *max > 0);
     let account_limit = account.limits.lock().max_subscriptions;
-    let jwt_limit = token.and_then(|token| token.max_subscriptions);
-    [server_limit, account_limit, jwt_limit]
+    [server_limit, account_limit, user.subscriptions]
         .into_iter()
         .flatten()
         .min()

@@ -14,7 +14,7 @@ use natterjack_proto::{Connect, encode};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::limits::{expiry_error, time_left};
+use super::limits::{UserLimits, expiry_error, time_left};
 use super::{Denied, Login};
 use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
@@ -43,7 +43,7 @@ impl Drop for RevalidationTask {
 
 impl RevalidationTask {
     /// Closes an accepted connection once its `login` fails, expires, or no longer yields the account and permissions
-    /// of `identity`. A leaf node learns those only in the handshake, so it has to reconnect for new ones.
+    /// of `identity` and the same limits. A leaf node gets those only in the handshake, so it has to reconnect for new ones.
     pub(crate) fn accepted(mut login: Login, identity: Identity) -> Self {
         login.is_revalidation = true;
         let task = tokio::spawn(async move {
@@ -80,6 +80,7 @@ impl RevalidationTask {
 
 async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
     let mut changes = login.broker.logins.revalidations.subscribe();
+    let limits = login.conn.state.lock().user_limits();
     // The first iteration catches a change made during the handshake.
     loop {
         let grant = match login.run(None).await {
@@ -88,6 +89,7 @@ async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
         };
         if (&grant.identity.account, &grant.identity.permissions)
             != (&identity.account, &identity.permissions)
+            || UserLimits::new(grant.admission.as_deref(), grant.approval.as_deref()) != limits
         {
             tracing::info!("{} - Account or permissions changed, closing", login.conn.label());
             return Denied::violation(CloseReason::AuthenticationFailure);

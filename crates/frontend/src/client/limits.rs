@@ -2,7 +2,7 @@
 
 use natterjack_auth::jwt::Expiry;
 use natterjack_broker::conn::CloseReason;
-use natterjack_broker::login::limits::{expiry_error, max_payload, max_subscriptions, time_left};
+use natterjack_broker::login::limits::{UserLimits, expiry_error, max_payload, max_subscriptions, time_left};
 use natterjack_net::clock;
 use natterjack_proto::ServerError;
 
@@ -54,19 +54,24 @@ impl Session {
         }
     }
 
+    pub(super) fn user_limits(&self) -> UserLimits {
+        UserLimits::new(self.admission.as_deref(), self.approval.as_deref())
+    }
+
     /// Maximum payload that the client may publish, bytes.
     pub(crate) fn max_payload(&self) -> usize {
         let server = self.config.options.limits.max_payload_bytes;
         let account = &self.dispatcher.account;
         if self.admission.is_none() {
-            return account.limits.lock().max_payload.unwrap_or(server);
+            let limit = account.limits.lock().max_payload.unwrap_or(server);
+            return self.user_limits().cap_payload(limit);
         }
-        max_payload(server, account, self.admission.as_deref())
+        max_payload(server, account, self.user_limits())
     }
 
     /// Maximum number of subscriptions that the client may have.
     pub(super) fn max_subscriptions(&self) -> Option<u64> {
         let server = self.broker.options.limits.max_subscriptions;
-        max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref())
+        max_subscriptions(server, &self.dispatcher.account, self.user_limits())
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use natterjack_broker::conn::{CloseReason, log_text};
+use natterjack_broker::login::limits::UserLimits;
 use natterjack_broker::login::{Admitted, Denied, Login};
 use natterjack_net::clock;
 use natterjack_proto::Connect;
@@ -142,7 +143,7 @@ impl Session {
             state.approval.clone_from(&grant.approval);
         }
         self.login_expiry = grant.expires().map(LoginExpiry::new);
-        self.admission = grant.admission;
+        (self.admission, self.approval) = (grant.admission, grant.approval);
         if !self.join_account(&account) {
             return;
         }
@@ -160,8 +161,11 @@ impl Session {
             Cause::NoConnect => self.mark_connected(),
             Cause::Reload => {}
         }
-        if self.admission.is_some() {
+        if self.admission.is_some() || self.user_limits() != UserLimits::default() {
             self.enforce_limits();
+        } else if self.approval.is_some() {
+            // An earlier approval may have had a limit.
+            self.parser.max_payload = Some(self.max_payload());
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use natterjack_auth::access::Party;
 use natterjack_auth::jwt::Admission;
+use natterjack_auth::jwt::callout::Approval;
 use natterjack_auth::listener::Evidence;
 use natterjack_auth::{Permissions, Verdict};
 use natterjack_broker::active_config::ActiveConfig;
@@ -55,6 +56,8 @@ pub(crate) struct Session {
     pub(super) evidence: Option<Box<Evidence>>,
     /// The validated user JWT, if the client logged in with one.
     pub(super) admission: Option<Arc<Admission>>,
+    /// The auth callout's approval, if a callout authorized the client.
+    pub(super) approval: Option<Arc<Approval>>,
     /// When the login expires.
     pub(crate) login_expiry: Option<LoginExpiry>,
     /// Nonce that the client signs; empty when no user has a key.
@@ -94,6 +97,7 @@ impl Session {
             pending_login: None,
             evidence: None,
             admission: None,
+            approval: None,
             login_expiry: None,
             nonce: if nonce {
                 natterjack_auth::nkey::nonce(rand::random())

@@ -18,7 +18,8 @@ pub(super) const LIFE_S: i64 = 5;
 /// The password of each request that a service has approved, with the user key that it issued.
 pub(super) type Issued = Arc<Mutex<Vec<(String, String)>>>;
 
-/// A service that admits the passwords `right…` and, for [`LIFE_S`], `brief`. It approves `stale` in an expired answer.
+/// A service that admits the passwords `right…` and, for [`LIFE_S`], `brief`. It approves `stale` in an expired answer,
+/// and limits `right-limited` to one subscription and 100 bytes.
 pub(super) struct Callout {
     /// Signs the answers.
     issuer: KeyPair,
@@ -66,7 +67,12 @@ impl Callout {
         let verdict = if password.starts_with("right") || ["brief", "stale"].contains(&password) {
             let mut issued = issued.lock().map_err(|_| "poisoned")?;
             issued.push((password.to_owned(), key.to_owned()));
-            let rights = json!({"subs": -1, "data": -1, "payload": -1});
+            let (subs, payload) = if password == "right-limited" {
+                (1, 100)
+            } else {
+                (-1, -1)
+            };
+            let rights = json!({"subs": subs, "data": -1, "payload": payload});
             json!({"jwt": tokens::token(&self.account, key, "user", rights, of_user)?})
         } else {
             json!({"error": "wrong password"})

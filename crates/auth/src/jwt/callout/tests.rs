@@ -116,6 +116,23 @@ fn a_response_is_valid_only_between_nbf_and_exp() {
 }
 
 #[test]
+fn an_approval_has_the_limits_of_its_jwt() {
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
+    for (rights, limits) in [
+        (json!({"subs": 2, "payload": 100}), (Some(2), Some(100))),
+        (json!({"subs": -1, "payload": -1}), (None, None)),
+        (json!({"subs": null, "payload": null}), (None, None)),
+    ] {
+        let answer = MockResponse {
+            rights,
+            ..MockResponse::default()
+        };
+        let approval = verify(&exchange, answer.encode(&exchange).as_bytes(), &app).unwrap();
+        assert_eq!((approval.max_subscriptions, approval.max_payload), limits);
+    }
+}
+
+#[test]
 fn the_service_identifies_clients() {
     let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
     let answer = MockResponse {

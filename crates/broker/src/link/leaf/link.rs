@@ -34,7 +34,8 @@ pub struct Leaf {
     pub(crate) remote_cluster: String,
     /// The remote account, if the other server named it.
     pub(crate) remote_account: String,
-    /// Whether this server is the leaf node and the other one the hub.
+    /// Whether this server is the leaf node and the other one the hub. The server that dials chooses this, so it decides
+    /// how messages are routed, but never what the other server may do.
     pub is_spoke: bool,
     /// Whether this server hides the interest of other leaf nodes from the other server.
     pub is_isolated: bool,
@@ -58,6 +59,11 @@ pub struct LeafSub {
 }
 
 impl Leaf {
+    /// Whether the other server is a hub that this one has dialled. Only such a server is exempt from limits.
+    pub(super) const fn is_dialled_hub(&self) -> bool {
+        self.is_spoke && self.remote.is_some()
+    }
+
     /// Whether `message`, which is routed on `to`, is to be sent to the remote subscribers in `queue`. No message
     /// returns to the server or cluster it came from. A hub gets only the messages of this server and its leaf nodes,
     /// since the other servers of the cluster have their own connections.

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_auth::jwt::Admission;
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
 use natterjack_jsapi::subjects::is_api_request;
@@ -29,7 +28,7 @@ use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::raft_channel::TUNNEL_SUBJECTS;
 use crate::link::remote::{self, log_closed};
 use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, to_routed, unquoted};
-use crate::login::limits::{max_payload, max_subscriptions};
+use crate::login::limits::{UserLimits, max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
 use crate::router::dispatcher::{Dispatcher, Mapped};
 use crate::router::message::Via;
@@ -63,8 +62,7 @@ struct Task {
     link: ServerLink,
     leaf: Arc<Leaf>,
     dispatcher: Dispatcher,
-    /// The claims of the leaf node's token, in operator mode.
-    admission: Option<Arc<Admission>>,
+    user_limits: UserLimits,
     /// Subscriptions of the other server, by their `LS+` arguments without the weight.
     subs: HashMap<Box<[u8]>, Arc<Sub>>,
     /// Reconnect delay, if longer than the default.
@@ -200,9 +198,9 @@ pub(super) async fn run(
     terms.account.leafs.attach(&terms.account, &leaf);
     link.flush();
     system::on_connected(&broker, &leaf.conn);
-    let admission = leaf.conn.state.lock().admission.clone();
+    let user_limits = leaf.conn.state.lock().user_limits();
     let mut task = Task {
-        admission,
+        user_limits,
         dispatcher: Dispatcher::new(&broker, &terms.account),
         subs: HashMap::new(),
         reconnect_delay: None,
@@ -326,18 +324,17 @@ impl Task {
     /// Whether a leaf node has reached the subscription limit of the server, its account or its token.
     fn is_at_subscription_limit(&self) -> bool {
         let server = self.broker.options.limits.max_subscriptions;
-        let limit = max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref());
-        !self.leaf.is_spoke && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
+        let limit = max_subscriptions(server, &self.dispatcher.account, self.user_limits);
+        !self.leaf.is_dialled_hub() && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
     }
 
     /// Rejects a leaf node's message that exceeds the payload limit of the server, its account or its token.
     fn check_size(&self, len: usize) -> Result<(), Refused> {
-        // The limits do not apply to a hub's messages.
-        if self.leaf.is_spoke {
+        if self.leaf.is_dialled_hub() {
             return Ok(());
         }
         let server = self.broker.config.load().options.limits.max_payload_bytes;
-        let limit = max_payload(server, &self.dispatcher.account, self.admission.as_deref());
+        let limit = max_payload(server, &self.dispatcher.account, self.user_limits);
         if len <= limit {
             return Ok(());
         }

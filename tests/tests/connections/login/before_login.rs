@@ -208,6 +208,46 @@ async fn servers_send_long_lines_only_after_their_login() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_leaf_node_sends_no_large_compressed_chunk_before_its_login() -> Outcome {
+    let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
+    let config = format!(
+        "leafnodes {{ listen: \"{address}\", compression: s2_fast, authorization {{ timeout: 120 }} }}"
+    );
+    let _server = Server::with_config(&config).await?;
+    let mut stranger = greeted(&address).await?;
+    // The header of a chunk of 1 MiB.
+    stranger
+        .send(b"INFO {\"compression\":\"s2_fast\"}\r\n\x01\0\0\x10")
+        .await?;
+    stranger.until_closed().await.map(drop)
+}
+
+/// The server's keepalive sends its first PING a second after the connection was made.
+#[tokio::test]
+async fn only_a_natterjack_server_is_pinged_as_soon_as_its_route_is_accepted() -> Outcome {
+    let (_server, [route, _]) = clustered("", 120).await?;
+    for is_natterjack in [true, false] {
+        let started = std::time::Instant::now();
+        let mut member = greeted(&route.address).await?;
+        let name = format!("n{is_natterjack}");
+        let info = serde_json::json!({"server_id": name, "server_name": name, "cluster": "A", "nj_api_interest": is_natterjack});
+        member
+            .send(format!("CONNECT {}\r\nINFO {info}\r\nPING\r\n", route.connect).as_bytes())
+            .await?;
+        let mut is_pinged = false;
+        loop {
+            match &*member.line().await? {
+                "PONG" => break,
+                line => is_pinged |= line == "PING",
+            }
+        }
+        let may_be_keepalive = is_pinged && started.elapsed() >= Duration::from_secs(1);
+        assert!(is_pinged == is_natterjack || may_be_keepalive, "{name}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn gateway_gossip_before_a_route_login_is_refused() -> Outcome {
     let (_server, [route, _]) = clustered("", 120).await?;
     let mut stranger = greeted(&route.address).await?;

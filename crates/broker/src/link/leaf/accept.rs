@@ -156,7 +156,11 @@ async fn handshake(
                 let mode = own.agreed(&theirs);
                 let mut line = Vec::new();
                 info.encode(&mut line);
+                let is_first = link.conn.io.s2().is_none();
                 link.compress(mode, line);
+                if let Some(s2) = link.conn.io.s2().filter(|_| is_first) {
+                    s2.limit_input(Some(link.handshake_bytes_max));
+                }
             }
             HandshakeOp::Error(text) => {
                 tracing::error!("{} - Leafnode Error '{text}'", link.conn.label());
@@ -274,6 +278,9 @@ async fn authenticate(
             text,
             CloseReason::MaxAccountConnectionsExceeded,
         ));
+    }
+    if let Some(s2) = link.conn.io.s2() {
+        s2.limit_input(None);
     }
     let rules = Rules::new(grant.identity.permissions.as_deref().cloned().unwrap_or_default());
     info.nonce.clear();

@@ -6,8 +6,8 @@
 //!    `nj_raft_name` turns the connection into a raft channel.
 //! 3. If both want compression, the dialling server sends INFO as its last uncompressed line, and the accepting server
 //!    repeats its own INFO compressed.
-//! 4. The dialling server sends an INFO that names the pool slot. Each side registers the route, sends its interest,
-//!    and sends a PING. The PONG tells the dialling side that the route was accepted.
+//! 4. The dialling server sends an INFO that names the pool slot. Each side registers the route and sends its interest.
+//!    The dialling side then sends a PING, whose PONG tells it that the route was accepted.
 //!
 //! Two servers have at most one route per slot. If two Natterjack servers dial each other at the same time, the route
 //! dialled by the server with the lower id wins. Nothing is stored: interest is dropped with the route, and sent again
@@ -258,7 +258,12 @@ impl Task {
         natterjack_net::debug!("{} - Registering remote route {id}", self.link.conn.label());
         self.link.deadline = None;
         self.route = Some(route);
-        self.link.send_first_ping();
+        // Between Natterjack servers the PONG also tells `/healthz` that the interest has arrived. Others expect no PING
+        // this early from the accepting side.
+        let is_natterjack = info.nj_api_interest || !info.nj_raft.is_empty();
+        if is_natterjack || matches!(self.origin, Origin::Dialled { .. }) {
+            self.link.send_first_ping();
+        }
         Ok(())
     }
 

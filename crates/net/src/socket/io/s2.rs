@@ -26,6 +26,8 @@ const BLOCK_BYTES_MAX: usize = 4 << 20;
 const COMPRESS_BYTES_MIN: usize = 32;
 /// Buffer space reserved for one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
+/// The same while the input is limited.
+const LIMITED_READ_BYTES: usize = 1024;
 
 /// Compression level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,12 +99,17 @@ fn corrupt(what: &'static str) -> io::Error {
 /// Decompresses complete chunks from `input` until `out` holds `limit` bytes. The limit is needed because a chunk of a
 /// few bytes can expand to megabytes.
 fn decode(input: &mut BytesMut, out: &mut BytesMut, limit: usize) -> io::Result<()> {
+    decode_blocks(input, out, limit, BLOCK_BYTES_MAX)
+}
+
+/// Like [`decode`], but refuses a chunk of more than `block_max` bytes before it is buffered or decompressed.
+fn decode_blocks(input: &mut BytesMut, out: &mut BytesMut, limit: usize, block_max: usize) -> io::Result<()> {
     while out.len() < limit
         && let Some(header) = input.first_chunk::<HEADER_BYTES>()
     {
         let kind = header[0];
         let len = usize::try_from(u32::from_le_bytes([header[1], header[2], header[3], 0])).unwrap_or(0);
-        if len > BLOCK_BYTES_MAX + BLOCK_BYTES_MAX / 6 + 64 {
+        if len > block_max + block_max / 6 + 64 {
             return Err(corrupt("a chunk is too large"));
         }
         if input.len() < HEADER_BYTES + len {
@@ -121,14 +128,17 @@ fn decode(input: &mut BytesMut, out: &mut BytesMut, limit: usize) -> io::Result<
             UNCOMPRESSED => data.to_vec(),
             COMPRESSED => {
                 let (size, _) = minlz::decode_len(data).map_err(|_| corrupt("a block has no length"))?;
-                if size > BLOCK_BYTES_MAX {
+                if size > block_max {
                     return Err(corrupt("a block is too large"));
                 }
                 minlz::decode(data).map_err(|_| corrupt("a block is corrupt"))?
             }
             _ => return Err(corrupt("unknown chunk type")),
         };
-        if block.len() > BLOCK_BYTES_MAX || checksum(&block) != u32::from_le_bytes(*stored_checksum) {
+        if block.len() > block_max {
+            return Err(corrupt("a block is too large"));
+        }
+        if checksum(&block) != u32::from_le_bytes(*stored_checksum) {
             return Err(corrupt("a checksum does not match"));
         }
         out.extend_from_slice(&block);
@@ -151,6 +161,23 @@ struct Incoming {
     compressed: BytesMut,
     /// Decompressed bytes that are not read yet.
     decompressed: BytesMut,
+    /// How many more bytes may be decompressed, if that is limited.
+    allowance: Option<usize>,
+}
+
+impl Incoming {
+    fn decode(&mut self) -> io::Result<()> {
+        let (input, out) = (&mut self.compressed, &mut self.decompressed);
+        let Some(allowance) = &mut self.allowance else {
+            return decode(input, out, WRITE_BLOCK_BYTES);
+        };
+        // One chunk at a time, since its content may lift the limit for the next.
+        if out.is_empty() {
+            decode_blocks(input, out, 1, BLOCK_BYTES_MAX.min(*allowance))?;
+            *allowance -= out.len();
+        }
+        Ok(())
+    }
 }
 
 /// The compression of a connection.
@@ -182,6 +209,12 @@ impl S2 {
         Level::ALL.get(at).copied().unwrap_or(Level::Fast)
     }
 
+    /// Makes reads fail once more than `bytes` would be decompressed, for a connection that has not logged in. `None`
+    /// lifts the limit.
+    pub fn limit_input(&self, bytes: Option<usize>) {
+        self.incoming.lock().allowance = bytes;
+    }
+
     /// Adds input that was read from the socket before compression was enabled.
     pub(super) fn push_input(&self, bytes: &[u8]) {
         self.incoming.lock().compressed.extend_from_slice(bytes);
@@ -201,19 +234,21 @@ impl S2 {
         mut read: impl FnMut(&mut BytesMut) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut incoming = self.incoming.lock();
+        self.has_buffered_input.store(false, Ordering::Relaxed);
+        incoming.decode()?;
+        while incoming.decompressed.is_empty() {
+            let space = incoming.allowance.map_or(READ_BYTES_MAX, |_| LIMITED_READ_BYTES);
+            incoming.compressed.reserve(space);
+            if read(&mut incoming.compressed)? == 0 {
+                return Ok(0);
+            }
+            incoming.decode()?;
+        }
         let Incoming {
             compressed,
             decompressed,
+            ..
         } = &mut *incoming;
-        self.has_buffered_input.store(false, Ordering::Relaxed);
-        decode(compressed, decompressed, WRITE_BLOCK_BYTES)?;
-        while decompressed.is_empty() {
-            compressed.reserve(READ_BYTES_MAX);
-            if read(compressed)? == 0 {
-                return Ok(0);
-            }
-            decode(compressed, decompressed, WRITE_BLOCK_BYTES)?;
-        }
         let piece = decompressed.split_to(decompressed.len().min(into.remaining_mut()));
         into.put_slice(&piece);
         self.has_buffered_input.store(
@@ -327,6 +362,36 @@ mod tests {
             assert!(s2.incoming.lock().decompressed.len() < 2 * WRITE_BLOCK_BYTES);
         }
         assert_eq!(total, 20 * WRITE_BLOCK_BYTES);
+    }
+
+    #[test]
+    fn limited_input_is_refused_before_it_is_buffered() {
+        let stream = |level, len| {
+            let mut compressed = Vec::new();
+            encode(level, &vec![7; len], &mut compressed);
+            compressed
+        };
+        let limited = |input: &[u8]| {
+            let s2 = S2::new(Level::Fast);
+            s2.limit_input(Some(1000));
+            s2.push_input(input);
+            s2
+        };
+        let read = |s2: &S2| {
+            let read = s2.read(&mut Vec::new(), |_| Err(ErrorKind::WouldBlock.into()));
+            read.map_err(|error| error.kind())
+        };
+        let header_only = &stream(Level::Uncompressed, 2000)[..STREAM_IDENTIFIER.len() + HEADER_BYTES];
+        for input in [header_only, &[SKIPPABLE_MIN, 0, 0, 1], &stream(Level::Fast, 1001)] {
+            assert_eq!(read(&limited(input)), Err(ErrorKind::InvalidData));
+        }
+        let two = stream(Level::Fast, 600).repeat(2);
+        let s2 = limited(&two);
+        assert_eq!([read(&s2), read(&s2)], [Ok(600), Err(ErrorKind::InvalidData)]);
+        let s2 = limited(&two);
+        assert_eq!(read(&s2), Ok(600));
+        s2.limit_input(None);
+        assert_eq!(read(&s2), Ok(600));
     }
 
     #[test]

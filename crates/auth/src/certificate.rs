@@ -24,6 +24,9 @@ const GO_ORDER: [&str; 9] = [
 /// Attributes of which Go keeps only the last one.
 const SINGLE_VALUED: [&str; 2] = ["2.5.4.3", "2.5.4.5"];
 const DOMAIN_COMPONENT: &str = "0.9.2342.19200300.100.1.25";
+/// How [`Directory::user_of_certificate`] reports a match of the subject without the attributes that Go does not know.
+#[doc(hidden)]
+pub const BY_SHORT_SUBJECT: &str = "certificate subject";
 
 /// An attribute of a certificate's subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +66,14 @@ impl CertificateNames {
             .map(|a| vec![a]);
         let names: Vec<_> = others.chain(self.rdn_sequence()).collect();
         format_rdns(&names)
+    }
+
+    /// Whether the subject has an attribute that its short form leaves out, such as `DC`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_long_subject(&self) -> bool {
+        let mut attributes = self.subject.iter().flatten();
+        attributes.any(|attribute| !GO_ORDER.contains(&attribute.oid.as_str()))
     }
 
     /// Whether one of the names is exactly `user`.
@@ -288,7 +299,7 @@ impl Directory {
         {
             return Some((user, "RDNSequence"));
         }
-        named(&sequence).map(|user| (user, "certificate subject"))
+        named(&sequence).map(|user| (user, BY_SHORT_SUBJECT))
     }
 }
 

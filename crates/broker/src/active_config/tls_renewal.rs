@@ -7,9 +7,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use natterjack_config::Tls;
+use natterjack_net::clock;
 use natterjack_net::files::FileError;
 use natterjack_net::tls::changes::{Attempt, Fingerprint, fingerprint, paths, read_regular};
-use natterjack_net::tls::{Endpoint, LoadError, WebSocketPort, pem};
+use natterjack_net::tls::{Endpoint, LoadError, Outdated, WebSocketPort, pem};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
@@ -67,6 +68,8 @@ enum RenewError {
     IncompletePem { path: String },
     #[error(transparent)]
     Load(#[from] LoadError),
+    #[error(transparent)]
+    Outdated(#[from] Outdated),
     #[error(transparent)]
     Staple(#[from] StapleError),
     #[error(transparent)]
@@ -164,6 +167,9 @@ async fn renew(
     let Some(renewed) = loaded?? else {
         return Ok(false);
     };
+    renewed
+        .material()
+        .check_replaces(&endpoint.material(), &endpoint.options, clock::unix_s())?;
     let mut staple = None;
     match role {
         Role::Port(kind) => {

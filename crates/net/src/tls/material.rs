@@ -14,6 +14,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::changes::{Fingerprint, fingerprint};
 use super::trust::{Authorities, ServerVerifier};
+use super::validity::{self, Files, Outdated};
 use super::{Certificates, LoadError, RevocationCheck, files, peer, provider};
 use crate::clock;
 
@@ -103,6 +104,29 @@ impl Material {
             ocsp_verifier: OnceLock::new(),
             fingerprint,
         })
+    }
+
+    /// Checks that these files of `tls` may take the place of `current` at `now_s`, seconds since 1970.
+    ///
+    /// # Errors
+    /// A certificate has expired or is not valid yet, so that handshakes would fail that succeed with `current`.
+    pub fn check_replaces(&self, current: &Self, tls: &Tls, now_s: i64) -> Result<(), Outdated> {
+        validity::check(&self.files(tls), &current.files(tls), now_s)
+    }
+
+    fn files<'a>(&'a self, tls: &'a Tls) -> Files<'a> {
+        let keys = self.certificates.keys.load();
+        let chains = tls.certificates.iter().zip(keys.iter());
+        Files {
+            chains: chains
+                .map(|(pair, key)| (&*pair.cert_file, key.cert.clone()))
+                .collect(),
+            ca_file: tls.ca_file.as_deref().unwrap_or_default(),
+            authorities: self
+                .authorities
+                .as_deref()
+                .map_or(&[][..], Authorities::configured),
+        }
     }
 
     /// All trusted CA certificates.

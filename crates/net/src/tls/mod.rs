@@ -13,6 +13,7 @@ pub mod pem;
 mod stream;
 mod throttle;
 mod trust;
+mod validity;
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write as _;
@@ -43,6 +44,7 @@ pub(crate) use peer::PeerCertificates;
 pub use peer::subject_text;
 pub use throttle::Throttle;
 use trust::Authorities;
+pub use validity::Outdated;
 
 /// A loaded `tls` block.
 #[derive(Debug)]
@@ -140,7 +142,7 @@ impl LoadedTls {
             }
         }
         let leafnodes = settings.leafnodes.as_ref().map(|leafnodes| &leafnodes.tls);
-        Ok(Self {
+        let loaded = Self {
             clients: ClientTls {
                 endpoint: load(&encryption.tls, false)?,
                 mqtt: load(&settings.mqtt.tls, false)?,
@@ -151,7 +153,11 @@ impl LoadedTls {
             routes: load(cluster.unwrap_or(&None), true)?,
             resolver: load(&resolver, true)?.map(Arc::new),
             leafnodes: load(leafnodes.unwrap_or(&None), false)?,
-        })
+        };
+        if !loaded.endpoints().is_empty() || uses_https || has_tls_remote(settings) {
+            seed_random();
+        }
+        Ok(loaded)
     }
 
     /// Logs certificate problems that may make clients reject the server.
@@ -288,6 +294,17 @@ fn provider(tls: &Tls) -> CryptoProvider {
     provider
 }
 
+/// Draws a random byte. The first one makes aws-lc collect entropy from CPU jitter, which takes over 100 ms of CPU time:
+/// too long for the timeout of a handshake on a busy host.
+fn seed_random() {
+    let _reported_by_handshakes = aws_lc_rs::default_provider().secure_random.fill(&mut [0]);
+}
+
+fn has_tls_remote(settings: &Settings) -> bool {
+    let mut remotes = settings.leafnodes.iter().flat_map(|leafnodes| &leafnodes.remotes);
+    remotes.any(|remote| remote.tls.is_some() || remote.urls.iter().any(|url| url.tls))
+}
+
 /// Whether `pinned_certs` allow the certificate of `peer`. An empty set allows all.
 pub fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&PeerCertificates>) -> bool {
     let presented = peer.and_then(|peer| peer.chain.first());
@@ -315,6 +332,16 @@ impl Endpoint {
     /// A file cannot be used; the text names the file and the cause.
     pub fn for_outbound(tls: &Tls) -> Result<Self, LoadError> {
         Self::new(tls, true)
+    }
+
+    /// Whether a CA that may have issued one of the `presented` certificates confines subjects by an attribute that their
+    /// short form leaves out.
+    pub fn requires_long_subject(&self, presented: &[CertificateDer<'static>]) -> bool {
+        let material = self.material();
+        let roots = presented
+            .iter()
+            .flat_map(|one| peer::issuers(one, material.trusted()));
+        presented.iter().chain(roots).any(peer::requires_long_subject)
     }
 
     pub fn log_warnings(&self) {

@@ -107,6 +107,44 @@ pub fn subject_text(name: &X509Name<'_>) -> String {
     names.subject_text()
 }
 
+/// Whether the name constraints of `authority` confine subjects by an attribute that their short form leaves out.
+pub(super) fn requires_long_subject(authority: &CertificateDer<'_>) -> bool {
+    let Ok((_, authority)) = X509Certificate::from_der(authority) else {
+        return false;
+    };
+    let constraints = authority.name_constraints().ok().flatten();
+    let mut permitted = constraints
+        .iter()
+        .flat_map(|one| one.value.permitted_subtrees.iter().flatten());
+    permitted.any(|subtree| {
+        let GeneralName::DirectoryName(base) = &subtree.base else {
+            return false;
+        };
+        let names = CertificateNames {
+            subject: subject(base),
+            ..CertificateNames::default()
+        };
+        names.has_long_subject()
+    })
+}
+
+/// The certificates among `known` whose subject is the issuer of `certificate`.
+pub(super) fn issuers<'a>(
+    certificate: &CertificateDer<'_>,
+    known: &'a [CertificateDer<'static>],
+) -> Vec<&'a CertificateDer<'static>> {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let wanted = certificate.issuer().as_raw();
+    known
+        .iter()
+        .filter(|der| {
+            X509Certificate::from_der(der).is_ok_and(|(_, known)| known.subject().as_raw() == wanted)
+        })
+        .collect()
+}
+
 /// When a certificate expires, seconds since 1970.
 pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<i64> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -118,12 +156,9 @@ pub(super) fn issuer<'a>(
     certificate: &CertificateDer<'_>,
     known: &'a [CertificateDer<'static>],
 ) -> Option<&'a CertificateDer<'static>> {
-    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    let wanted = certificate.issuer().as_raw();
-    if certificate.subject().as_raw() == wanted {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    if parsed.subject().as_raw() == parsed.issuer().as_raw() {
         return None;
     }
-    known
-        .iter()
-        .find(|der| X509Certificate::from_der(der).is_ok_and(|(_, known)| known.subject().as_raw() == wanted))
+    issuers(certificate, known).first().copied()
 }

@@ -40,6 +40,17 @@ pub(crate) struct Record<'a> {
 }
 
 impl Record<'_> {
+    /// Whether [`Self::verify`] checks a secret in `credentials`. A user without a password is admitted by name alone,
+    /// whatever else the client sends.
+    pub(crate) const fn checks_secret(&self, credentials: &Credentials<'_>) -> bool {
+        match (self.method, self.claim) {
+            (_, Claim::Anonymous) | (Method::Certificate, _) => false,
+            (Method::Password(_), _) => credentials.password.is_some(),
+            (Method::Token(_), _) => credentials.token.is_some(),
+            (Method::Nkey(_), _) => true,
+        }
+    }
+
     /// Checks the claim; `directory` is the one that the record was found in.
     pub(crate) fn verify(&self, directory: &Directory, credentials: &Credentials<'_>, kind: &str) -> Login {
         let identity = self.user.map_or_else(

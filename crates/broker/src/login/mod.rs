@@ -24,11 +24,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use natterjack_auth::Credentials;
+use natterjack_auth::certificate::BY_SHORT_SUBJECT;
 use natterjack_auth::jwt::callout::{Approval, Service};
 use natterjack_auth::jwt::{Admission, Moment, Refusal, UserClaims, decode};
 use natterjack_auth::listener::{Attempt, Denial, Evidence, Grant, Listener, Step};
 use natterjack_auth::proxy::ProxyStatus;
 use natterjack_net::clock;
+use natterjack_net::tls::Endpoint;
 use natterjack_proto::{Connect, ServerError};
 use tokio::time::timeout;
 
@@ -161,7 +163,8 @@ impl Login {
                         _ => None,
                     };
                     let missing = missing.filter(|account| fetched.as_deref() != Some(*account));
-                    let Some(fetch) = missing.and_then(|account| operator::fetch(&self.broker, account))
+                    let Some(fetch) =
+                        missing.and_then(|account| operator::fetch::for_login(&self.broker, account))
                     else {
                         return Err(self.deny(&denial));
                     };
@@ -213,13 +216,33 @@ impl Login {
         };
         let now = Moment::at(clock::unix_s(), &clock::second_of_day);
         let step = listener.log_in(&attempt, &mut self.evidence, &now);
+        if endpoint.is_some_and(|endpoint| self.escapes_name_constraint(endpoint)) {
+            self.evidence.certified = None;
+            return Ok(Step::Refuse(Denial::UnknownCertificate));
+        }
         if let ProxyStatus::Trusted(key) = &self.evidence.proxy {
             self.conn.state.lock().proxy = Some(key.clone());
         }
         Ok(step)
     }
 
+    /// Whether the certificate was mapped to a user by a short form of its subject, which lacks an attribute that its CA
+    /// is confined by. Otherwise a CA for `DC=team` could issue `DC=team, CN=admin` to log in as `CN=admin`.
+    fn escapes_name_constraint(&self, endpoint: &Endpoint) -> bool {
+        let (Some((_, BY_SHORT_SUBJECT)), Some(tls)) = (&self.evidence.certified, self.conn.io.tls()) else {
+            return false;
+        };
+        tls.peer
+            .as_ref()
+            .is_some_and(|peer| peer.names.has_long_subject())
+            && endpoint.requires_long_subject(&tls.certificates())
+    }
+
     fn admit(&self, mut grant: Grant) -> Result<Admitted, Denied> {
+        // Whoever reaches the monitoring port can use the console, even where the client port is closed to them.
+        if self.conn.is_console && !grant.has_verified_secret {
+            return Err(Denied::violation(CloseReason::AuthenticationFailure));
+        }
         let identity = &mut grant.identity;
         if grant.approval.is_some() && identity.user.is_none() {
             identity.user = user_name(&self.credentials(), None);

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use natterjack_auth::jwt::{AccountClaims, Claims, decode, extract_token};
 use natterjack_auth::nkey::is_account;
 use natterjack_config::operator::{FETCH_TIMEOUT_NS, Resolver};
+use natterjack_net::descriptors::first_reserved;
 use natterjack_net::http::{self, HttpError};
 use natterjack_subject::names::nuid;
 use parking_lot::Mutex;
-use tokio::sync::{AcquireError, Semaphore, mpsc, watch};
-use tokio::time::timeout;
+use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit, mpsc, watch};
+use tokio::time::{sleep, timeout};
 
 use super::change::{self, UpdateError};
 use super::{jwt_store, sync};
@@ -24,8 +25,16 @@ use crate::system::request::Request;
 
 /// Maximum number of accounts in one fetch, which follows imports.
 const ACCOUNTS_PER_FETCH_MAX: usize = 100;
-/// Maximum number of concurrent fetches, since unauthenticated clients can name any account.
+/// Maximum number of concurrent fetches that the server needs itself.
 const CONCURRENT_FETCHES_MAX: usize = 32;
+/// Maximum number of concurrent fetches for logins, given enough file descriptors.
+const LOGIN_FETCHES_MAX: usize = 256;
+/// Fetches for logins take at most one in this many file descriptors, which is less than the store's reserve.
+const LOGIN_DESCRIPTORS_DIVISOR: usize = 16;
+/// A fetch for a login that has run this long gives its permit up if another is queued.
+const SLOW_FETCH: Duration = Duration::from_millis(500);
+/// Interval at which a queued fetch asks a slow one for its permit.
+const PREEMPT_INTERVAL: Duration = Duration::from_millis(50);
 /// Longer responses from an account server are rejected.
 const JWT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of queued responses from other servers.
@@ -46,6 +55,8 @@ enum FetchError {
     HttpTimeout { url: String },
     #[error("fetching jwt timed out")]
     LookupTimeout,
+    #[error("too many logins wait for their accounts")]
+    Overloaded,
     #[error("account jwt not found")]
     NotFound,
     #[error(transparent)]
@@ -55,33 +66,105 @@ enum FetchError {
 /// Becomes `true` when a fetch has finished.
 pub(crate) type FetchHandle = watch::Receiver<bool>;
 
+/// Who has named an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Requester {
+    /// A connection that has not logged in. Anybody can sign a user JWT for a made-up account, which only the fetch
+    /// reveals, so these fetches must keep out neither each other nor the server's.
+    Login,
+    /// The configuration, the store, another server, or a verified JWT.
+    Server,
+}
+
 /// Running fetches.
 #[derive(Debug)]
 pub(crate) struct Fetches {
-    running: Mutex<HashMap<String, FetchHandle>>,
+    running: Mutex<HashMap<(String, Requester), watch::Sender<bool>>>,
     permits: Semaphore,
+    login_permits: Semaphore,
+    /// Wakes the fetch for a login that has been slow for the longest time.
+    preempt: Notify,
 }
 
 impl Default for Fetches {
     fn default() -> Self {
+        let affordable = usize::try_from(first_reserved()).unwrap_or(0) / LOGIN_DESCRIPTORS_DIVISOR;
+        Self::new(affordable.clamp(CONCURRENT_FETCHES_MAX, LOGIN_FETCHES_MAX))
+    }
+}
+
+impl Fetches {
+    fn new(login_permits: usize) -> Self {
         Self {
             running: Mutex::default(),
             permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
+            login_permits: Semaphore::new(login_permits),
+            preempt: Notify::new(),
+        }
+    }
+
+    /// Runs `download` under a permit of `requester`. For a login, gives up if `abandoned` completes before that is granted,
+    /// or if the download is slow and another needs the permit.
+    async fn run<T>(
+        &self,
+        requester: Requester,
+        abandoned: impl Future<Output = ()>,
+        download: impl Future<Output = Result<T, FetchError>>,
+    ) -> Result<T, FetchError> {
+        if requester == Requester::Server {
+            let _permit = self.permits.acquire().await?;
+            return download.await;
+        }
+        let _permit = tokio::select! {
+            biased;
+            permit = self.login_permit() => permit?,
+            () = abandoned => return Err(FetchError::Overloaded),
+        };
+        tokio::select! {
+            biased;
+            result = download => result,
+            () = self.preempted() => Err(FetchError::Overloaded),
+        }
+    }
+
+    async fn login_permit(&self) -> Result<SemaphorePermit<'_>, AcquireError> {
+        let mut queued = std::pin::pin!(self.login_permits.acquire());
+        loop {
+            match timeout(PREEMPT_INTERVAL, &mut queued).await {
+                Ok(permit) => return permit,
+                Err(_) => self.preempt.notify_one(),
+            }
+        }
+    }
+
+    async fn preempted(&self) {
+        sleep(SLOW_FETCH).await;
+        loop {
+            self.preempt.notified().await;
+            // The notification may be left over from an earlier shortage.
+            if self.login_permits.available_permits() == 0 {
+                return;
+            }
         }
     }
 }
 
-/// Fetches and applies the account `key` for a login. Other JetStream servers then fetch it too, since they handle its
-/// requests. Returns `None` if there is no source to query.
+/// Fetches and applies the account `key`. Other JetStream servers then fetch it too, since they handle its requests.
+/// Returns `None` if there is no source to query.
 pub(crate) fn account(broker: &Arc<Broker>, key: &str) -> Option<FetchHandle> {
-    start(broker, key, true)
+    start(broker, key, Requester::Server, true)
+}
+
+/// Like [`account`], for a connection that has not logged in. Dropping all handles cancels a fetch that is still queued.
+pub(crate) fn for_login(broker: &Arc<Broker>, key: &str) -> Option<FetchHandle> {
+    start(broker, key, Requester::Login, true)
 }
 
 /// Fetches the account `key` for this server only, unless it is already loaded.
 pub async fn ensure_account(broker: &Arc<Broker>, key: &str) {
     let trust = broker.config.load().trust.clone();
     if trust.is_some_and(|trust| trust.tenant(key).is_none())
-        && let Some(handle) = start(broker, key, false)
+        && let Some(handle) = start(broker, key, Requester::Server, false)
     {
         wait_for_fetch(handle).await;
     }
@@ -92,7 +175,7 @@ pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
     let _finished = handle.wait_for(|is_done| *is_done).await.is_ok();
 }
 
-fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
+fn start(broker: &Arc<Broker>, key: &str, requester: Requester, is_shared: bool) -> Option<FetchHandle> {
     let has_source = match broker.operator.resolver.get()? {
         Resolver::Url(_) => true,
         Resolver::Full(_) | Resolver::Cache(_) => {
@@ -104,16 +187,16 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         return None;
     }
     let mut running = broker.operator.fetches.running.lock();
-    if let Some(handle) = running.get(key) {
-        return Some(handle.clone());
+    if let Some(done) = running.get(&(key.to_owned(), requester)) {
+        return Some(done.subscribe());
     }
     let (done, handle) = watch::channel(false);
-    running.insert(key.to_owned(), handle.clone());
+    running.insert((key.to_owned(), requester), done.clone());
     drop(running);
     let (broker, key) = (Arc::clone(broker), key.to_owned());
     tokio::spawn(async move {
         let started = Instant::now();
-        let outcome = fetch(&broker, &key).await;
+        let outcome = fetch(&broker, &key, requester, done.closed()).await;
         let took = started.elapsed();
         if took > Duration::from_secs(1) {
             tracing::warn!("Account [{key}] fetch took {took:?}");
@@ -126,7 +209,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
             jetstream.on_account_fetched(&key).await;
         }
-        broker.operator.fetches.running.lock().remove(&key);
+        broker.operator.fetches.running.lock().remove(&(key, requester));
         let _ignored = done.send(true);
     });
     Some(handle)
@@ -169,10 +252,25 @@ fn stored(broker: &Broker, key: &str) -> Option<String> {
     (is_new && trust.read(&token).is_ok()).then_some(token)
 }
 
-/// Fetches the account `key`, and those that it imports from.
-async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), FetchError> {
+/// Fetches and applies the account `key`, and those that it imports from.
+async fn fetch(
+    broker: &Arc<Broker>,
+    key: &str,
+    requester: Requester,
+    abandoned: impl Future<Output = ()>,
+) -> Result<(), FetchError> {
     let resolver = broker.operator.resolver.get().ok_or(FetchError::NoResolver)?;
-    let _permit = broker.operator.fetches.permits.acquire().await?;
+    let tokens = download(broker, resolver, key);
+    let tokens = broker.operator.fetches.run(requester, abandoned, tokens).await?;
+    Ok(change::update(broker, &tokens, resolver.folder()).await?)
+}
+
+/// Returns the keys and JWTs of the account `key` and of its missing exporters.
+async fn download(
+    broker: &Arc<Broker>,
+    resolver: &Resolver,
+    key: &str,
+) -> Result<Vec<(String, String)>, FetchError> {
     let (mut tokens, mut pending, mut seen) = (Vec::new(), vec![key.to_owned()], BTreeSet::new());
     while let Some(next) = pending.pop() {
         if tokens.len() == ACCOUNTS_PER_FETCH_MAX || !seen.insert(next.clone()) {
@@ -190,7 +288,7 @@ async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), FetchError> {
         pending.extend(missing_exporters(broker, &token));
         tokens.push((next, token));
     }
-    Ok(change::update(broker, &tokens, resolver.folder()).await?)
+    Ok(tokens)
 }
 
 /// Returns the accounts that the account of `token` imports from and that are not loaded.
@@ -266,5 +364,30 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, FetchError> 
             return String::from_utf8(response).map_err(|_| FetchError::NotFound);
         }
         remaining = remaining.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stuck_fetch_for_a_login_keeps_no_other_out() {
+        let fetches = Fetches::new(1);
+        let stuck = fetches.run::<()>(Requester::Login, pending(), pending());
+        let others = async {
+            let run = |requester| fetches.run(requester, ready(()), ready(Ok(())));
+            assert!(run(Requester::Server).await.is_ok());
+            assert!(matches!(run(Requester::Login).await, Err(FetchError::Overloaded)));
+            fetches.run(Requester::Login, pending(), ready(Ok(()))).await
+        };
+        let both = futures_util::future::join(stuck, others);
+        let results = timeout(Duration::from_secs(30), both).await.unwrap();
+        assert!(
+            matches!(results, (Err(FetchError::Overloaded), Ok(()))),
+            "{results:?}"
+        );
     }
 }

@@ -99,7 +99,7 @@ impl Request {
             )
         })?;
         request.validate()?;
-        // Without credentials, the connection would be admitted as the `no_auth_user`.
+        // The login refuses a user whose secret it has not verified, but an auth callout may admit anonymous clients.
         let is_signed = !request.nkey.is_empty() && !request.sig.is_empty();
         if request.password.is_empty() && request.token.is_empty() && request.jwt.is_empty() && !is_signed {
             return Err(Failure::new(

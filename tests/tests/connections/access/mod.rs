@@ -2,7 +2,9 @@
 //! With `NATS_PEER` the same tables run against nats-server, except where a test says that it is wrong.
 
 mod callouts;
+mod console;
 mod imports;
+mod limits;
 mod logins;
 mod mqtt_sessions;
 mod permissions;

@@ -1,11 +1,11 @@
 //! Accounts that a server asks for when somebody of them comes: at an account server, or at other servers of the cluster.
 
-use crate::operator::tokens::{Operator, credentials, token, unix_s};
+use crate::operator::tokens::{Operator, credentials, token, unix_s, user};
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 use natterjack_tests::{
-    Authority, Options, Outcome, Server, api, eventually, free_ports, patient, run, run_within, settled,
-    within,
+    Authority, Options, Outcome, RawConnection, Server, api, eventually, free_ports, patient, run,
+    run_within, settled, within,
 };
 use nkeys::KeyPair;
 use serde_json::json;
@@ -54,7 +54,7 @@ async fn give_token(mut stream: TcpStream, tokens: Tokens) -> Outcome {
             if found.as_deref() != Some(HELD) {
                 return found;
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     let found = timeout(SOON, given).await?;
@@ -96,6 +96,33 @@ fn a_login_waits_for_its_account_while_others_log_in() -> Outcome {
         let (waited, released) = tokio::join!(connect(&server, &slow), release);
         released?;
         waited.map(drop)
+    })
+}
+
+#[test]
+fn logins_to_made_up_accounts_keep_no_real_one_out() -> Outcome {
+    run(async {
+        let (operator, real) = (Operator::default(), KeyPair::new_account());
+        let made_up: Vec<_> = (0..100).map(|_| KeyPair::new_account()).collect();
+        let mut tokens: HashMap<_, _> = made_up
+            .iter()
+            .map(|key| (key.public_key(), HELD.to_owned()))
+            .collect();
+        for key in [&operator.system, &real] {
+            tokens.insert(key.public_key(), operator.account(key, json!({}))?);
+        }
+        let port = account_server(Arc::new(Mutex::new(tokens))).await?;
+        let token = operator.token()?;
+        let config = format!("operator: \"{token}\"\nresolver: URL(http://127.0.0.1:{port}/accounts/)\n");
+        let server = Server::with_config(&config).await?;
+        let logins = made_up
+            .iter()
+            .map(|key| user(key, &KeyPair::new_user(), json!({}), json!({})));
+        let mut waiting = Vec::new();
+        for jwt in logins.collect::<Outcome<Vec<_>>>()? {
+            waiting.push(RawConnection::connect(server.address(), &json!({"jwt": jwt}).to_string()).await?);
+        }
+        connect(&server, &real).await.map(drop)
     })
 }
 

@@ -4,6 +4,10 @@
 use std::path::Path;
 
 use natterjack_tests::{Authority, Outcome, Server, still_served};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
+    NameConstraints, date_time_ymd,
+};
 use tempfile::TempDir;
 
 use crate::login::leafnodes::{connected, start_hub, start_leaf};
@@ -78,6 +82,60 @@ async fn a_certificate_waits_for_its_key() -> Outcome {
     assert!(connect(&server, old.path(), None).await.is_err());
     assert_eq!(server.log()?.matches("keeping the previous ones").count(), 1);
     still_served(&client).await
+}
+
+#[tokio::test]
+async fn an_expired_certificate_replaces_no_valid_one() -> Outcome {
+    let folder = TempDir::new()?;
+    Authority::new("ca")?.equip(folder.path())?;
+    let server = Server::with_config(&config(folder.path(), "")).await?;
+    let key = KeyPair::from_pem(&std::fs::read_to_string(folder.path().join("server.key"))?)?;
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
+    params.not_after = date_time_ymd(2000, 1, 1);
+    std::fs::write(folder.path().join("server.pem"), params.self_signed(&key)?.pem())?;
+    logged(&server, "server.pem: certificate 1 has expired").await?;
+    still_served(&connect(&server, folder.path(), None).await?).await
+}
+
+#[tokio::test]
+async fn a_constrained_authority_names_no_user_outside_its_domain_component() -> Outcome {
+    let folder = TempDir::new()?;
+    let path = |name: &str| folder.path().join(name);
+    let root = Authority::new("ca")?;
+    root.equip(folder.path())?;
+    let in_team = |common_name: Option<&str>| {
+        let mut name = DistinguishedName::new();
+        name.push(
+            DnType::CustomDnType(vec![0, 9, 2342, 19_200_300, 100, 1, 25]),
+            "team",
+        );
+        common_name
+            .into_iter()
+            .for_each(|text| name.push(DnType::CommonName, text));
+        name
+    };
+    let (mut team, team_key) = (CertificateParams::default(), KeyPair::generate()?);
+    team.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    team.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DirectoryName(in_team(None))],
+        excluded_subtrees: Vec::new(),
+    });
+    std::fs::write(
+        path("ca.pem"),
+        root.pem().to_owned() + &team.self_signed(&team_key)?.pem(),
+    )?;
+    let users = r#"authorization { users: [{user: "CN=admin"}, {user: "CN=app,DC=team"}] }"#;
+    let server = Server::with_config(&(config(folder.path(), "verify_and_map: true") + users)).await?;
+    for (name, is_admitted) in [("app", true), ("admin", false)] {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        params.distinguished_name = in_team(Some(name));
+        let certificate = params.signed_by(&key, &Issuer::from_params(&team, &team_key))?;
+        std::fs::write(path("client.pem"), certificate.pem())?;
+        std::fs::write(path("client.key"), key.serialize_pem())?;
+        let client = connect(&server, folder.path(), Some("client")).await;
+        assert_eq!(client.is_ok(), is_admitted, "{name}: {client:?}");
+    }
+    Ok(())
 }
 
 /// Points `link` to `target` in one step, as Kubernetes does with a secret.

@@ -51,9 +51,10 @@ impl UserLimits {
 }
 
 /// The lowest of the server's, the account's and the user's payload limits, bytes.
-pub fn max_payload(server_limit: usize, account: &Account, user: UserLimits) -> usize {
+pub fn max_payload(server_limit: usize, account: &Account, user: Option<UserLimits>) -> usize {
     let account_limit = account.limits.lock().max_payload;
-    user.cap_payload(account_limit.map_or(server_limit, |limit| limit.min(server_limit)))
+    let limit = account_limit.map_or(server_limit, |limit| limit.min(server_limit));
+    user.map_or(limit, |user| user.cap_payload(limit))
 }
 
 /// The lowest of the server's, the account's and the user's subscription limits. A server limit of 0 is unlimited.

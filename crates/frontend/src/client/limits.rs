@@ -66,7 +66,7 @@ impl Session {
             let limit = account.limits.lock().max_payload.unwrap_or(server);
             return self.user_limits().cap_payload(limit);
         }
-        max_payload(server, account, self.user_limits())
+        max_payload(server, account, Some(self.user_limits()))
     }
 
     /// Maximum number of subscriptions that the client may have.

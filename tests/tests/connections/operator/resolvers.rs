@@ -54,6 +54,7 @@ async fn give_token(mut stream: TcpStream, tokens: Tokens) -> Outcome {
             if found.as_deref() != Some(HELD) {
                 return found;
             }
+            // Polls with a pause, since a hundred held requests would otherwise spin.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

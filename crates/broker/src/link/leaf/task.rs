@@ -334,7 +334,7 @@ impl Task {
             return Ok(());
         }
         let server = self.broker.config.load().options.limits.max_payload_bytes;
-        let limit = max_payload(server, &self.dispatcher.account, self.user_limits);
+        let limit = max_payload(server, &self.dispatcher.account, Some(self.user_limits));
         if len <= limit {
             return Ok(());
         }

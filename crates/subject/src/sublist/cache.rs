@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use hashbrown::HashMap;
 
 use super::{MatchSet, Stats};
+use crate::effort;
 use crate::matches::matches;
 use crate::token::is_literal;
 
@@ -15,6 +16,8 @@ use crate::token::is_literal;
 pub(super) const ENTRIES_MAX: usize = 1024;
 /// Results kept when a full cache is swept.
 const ENTRIES_SWEPT: usize = 256;
+/// Longest subject whose result is cached, bytes. Each change of a wildcard subscription is compared with them all.
+const SUBJECT_BYTES_MAX: usize = 256;
 
 const _: () = assert!(ENTRIES_SWEPT < ENTRIES_MAX);
 
@@ -50,6 +53,9 @@ impl<S> Cache<S> {
     }
 
     pub(super) fn put(&self, subject: &[u8], found: &Arc<MatchSet<S>>) {
+        if subject.len() > SUBJECT_BYTES_MAX {
+            return;
+        }
         let mut map = self.lock();
         if map.len() >= ENTRIES_MAX {
             let mut left = 0;
@@ -73,6 +79,7 @@ impl<S> Cache<S> {
             // Comparing the bytes before the first wildcard is much cheaper than matching, and rules out most subjects.
             let literal = filter.split(|byte| matches!(byte, b'*' | b'>')).next();
             let prefix = literal.unwrap_or_default();
+            effort::spend(map.len());
             map.retain(|subject, _| !(subject.starts_with(prefix) && matches(subject, filter)));
         }
     }

@@ -4,6 +4,7 @@
 //! It has one writer and many readers. Matching does not recurse, and allocates only for the caller's result.
 
 mod cache;
+mod lookup;
 mod node;
 mod trie;
 

@@ -224,3 +224,25 @@ proptest! {
         prop_assert_eq!(seen, model.len());
     }
 }
+
+#[test]
+fn work_on_one_subject_is_linear_in_its_subscribers() {
+    const COUNT: u32 = 5_000;
+    let queues: [fn(u32) -> Option<String>; 3] = [|_| None, |_| Some("q".into()), |n| Some(format!("q{n}"))];
+    for queue in queues {
+        let subject = |n: u32| if n.is_multiple_of(2) { "all" } else { "*" };
+        let all: Vec<_> = (0..COUNT)
+            .map(|n| sub(n, subject(n), queue(n).as_deref()))
+            .collect();
+        let mut list = Sublist::new();
+        let steps = crate::effort::measure(|| {
+            all.iter().cloned().try_for_each(|s| list.insert(s)).unwrap();
+            let found = list.matches(b"all");
+            let members: usize = found.queues.iter().map(|queue| queue.members.len()).sum();
+            assert_eq!(found.plain.len() + members, all.len());
+            assert!(all.iter().all(|s| list.remove(s)));
+        });
+        assert!(list.is_empty() && !list.has_interest(b"all"));
+        assert!((all.len()..all.len() * 20).contains(&steps), "{steps}");
+    }
+}

@@ -8,8 +8,10 @@ use std::hash::BuildHasher;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use super::node::{Group, NONE, Node};
+use super::lookup::Lookup;
+use super::node::{NONE, Node};
 use super::{MatchSet, QueueMatch, Subscriber};
+use crate::effort;
 use crate::token::{FULL, PARTIAL};
 
 const ROOT: u32 = 0;
@@ -77,6 +79,7 @@ impl<S: Subscriber> Trie<S> {
     }
 
     fn find(&self, level: u32, token: &[u8]) -> u32 {
+        effort::spend(1);
         let level = &self.levels[index(level)];
         match token {
             PARTIAL => level.partial,
@@ -98,12 +101,7 @@ impl<S: Subscriber> Trie<S> {
 
     fn add_node(&mut self, level: u32, token: &[u8]) -> u32 {
         let wildcard = token == PARTIAL || token == FULL;
-        let node = Node {
-            token: if wildcard { Box::default() } else { token.into() },
-            plain: SmallVec::new(),
-            groups: None,
-            next: NONE,
-        };
+        let node = Node::new(if wildcard { Box::default() } else { token.into() });
         let at = allocate(&mut self.nodes, &mut self.free_nodes, node);
         let level = &mut self.levels[index(level)];
         match token {
@@ -135,20 +133,7 @@ impl<S: Subscriber> Trie<S> {
                 node = self.add_node(level, token);
             }
         }
-        let node = &mut self.nodes[index(node)];
-        match subscriber.queue() {
-            None => node.plain.push(subscriber),
-            Some(queue) => {
-                let groups = node.groups.get_or_insert_default();
-                match groups.iter_mut().find(|g| *g.name == *queue) {
-                    Some(group) => group.members.push(subscriber),
-                    None => groups.push(Group {
-                        name: queue.into(),
-                        members: vec![subscriber],
-                    }),
-                }
-            }
-        }
+        self.nodes[index(node)].insert(subscriber);
         self.len += 1;
     }
 
@@ -189,18 +174,15 @@ impl<S: Subscriber> Trie<S> {
     /// the amortized cost is small.
     fn compact(&mut self) {
         let old = std::mem::take(self);
-        for node in old.nodes {
-            let groups = node.groups.into_iter().flat_map(|groups| *groups);
-            let members = groups.flat_map(|group| group.members);
-            for subscriber in node.plain.into_iter().chain(members) {
-                self.insert(subscriber);
-            }
+        effort::spend(old.nodes.len());
+        for subscriber in old.nodes.into_iter().flat_map(Node::into_subscribers) {
+            self.insert(subscriber);
         }
     }
 
     /// Frees the nodes and levels that a removal left empty, from the end of the path upwards.
     fn prune(&mut self, path: &[(u32, u32)]) {
-        for &(level, node) in path.iter().rev() {
+        for (depth, &(level, node)) in path.iter().enumerate().rev() {
             if !self.nodes[index(node)].is_unused() {
                 return;
             }
@@ -222,12 +204,9 @@ impl<S: Subscriber> Trie<S> {
             }
             *at = Level::default();
             self.free_levels.push(level);
-            let parent = path
-                .iter()
-                .find(|(_, n)| self.nodes[index(*n)].next == level && *n != node);
-            if let Some(&(_, parent)) = parent {
-                self.nodes[index(parent)].next = NONE;
-            }
+            // Only the first level is the root, so this one has a parent.
+            let (_, parent) = path[depth - 1];
+            self.nodes[index(parent)].next = NONE;
         }
     }
 
@@ -239,6 +218,7 @@ impl<S: Subscriber> Trie<S> {
         let mut pending = Pending::new();
         pending.push((ROOT, 0));
         while let Some((level, at)) = pending.pop() {
+            effort::spend(1);
             let current = &self.levels[index(level)];
             let rest = &subject[at..];
             let end = rest.iter().position(|b| *b == b'.').unwrap_or(rest.len());
@@ -260,15 +240,18 @@ impl<S: Subscriber> Trie<S> {
     }
 
     pub(super) fn match_into(&self, subject: &[u8], out: &mut MatchSet<S>) {
+        let mut by_name = Lookup::default();
         self.visit(subject, |node| {
-            out.plain.extend(node.plain.iter().cloned());
-            for group in node.groups.iter().flat_map(|g| g.iter()) {
-                match out.queues.iter_mut().find(|q| q.name == group.name) {
-                    Some(queue) => queue.members.extend(group.members.iter().cloned()),
-                    None => {
-                        let (name, members) = (group.name.clone(), group.members.clone());
-                        out.queues.push(QueueMatch { name, members });
-                    }
+            effort::spend(node.plain().len());
+            out.plain.extend(node.plain().iter().cloned());
+            for group in node.groups() {
+                effort::spend(group.members.len());
+                if let Some(at) = by_name.find(&out.queues, &&group.name, |queue| &queue.name) {
+                    out.queues[at].members.extend(group.members.iter().cloned());
+                } else {
+                    let (name, members) = (group.name.clone(), group.members.clone());
+                    out.queues.push(QueueMatch { name, members });
+                    by_name.after_push(&out.queues, |queue| &queue.name);
                 }
             }
             false
@@ -278,7 +261,7 @@ impl<S: Subscriber> Trie<S> {
     pub(super) fn has_interest(&self, subject: &[u8]) -> bool {
         let mut any = false;
         self.visit(subject, |node| {
-            any = !node.plain.is_empty() || node.groups.is_some();
+            any = node.has_subscribers();
             any
         });
         any
@@ -309,6 +292,7 @@ impl<S: Subscriber> Trie<S> {
             }
             let next = [current.partial, literal].into_iter().filter(|n| *n != NONE);
             for node in next.chain(literals.into_iter().flatten()) {
+                effort::spend(1);
                 let node = &self.nodes[index(node)];
                 if token == FULL || at + 1 == tokens.len() {
                     node.each(visit);

@@ -1,21 +1,85 @@
 //! Collections of filters: a set that checks whether any filter matches, and a trie that finds the keys whose filters
 //! match.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use crate::effort;
 use crate::index::SubjectIndex;
 use crate::subject::Filter;
 use crate::sublist::{MatchSet, Sublist, Subscriber};
+use crate::token::FULL;
 
 /// From this many filters on, a set uses an index instead of trying each filter.
 const INDEXED_MIN: usize = 12;
+/// Most wildcard filters under one literal prefix that are scanned one by one.
+const SEPARATE_SCANS_MAX: usize = 64;
+
+/// What a long set keeps to avoid trying each filter.
+#[derive(Debug)]
+struct Index {
+    subjects: SubjectIndex,
+    /// See [`FilterSet::scans`]; `None` if those are the filters themselves.
+    merged: Option<MergedScans>,
+}
+
+/// The scans of a set in which some filters share one.
+#[derive(Debug)]
+struct MergedScans {
+    /// In the order of their first filters.
+    scans: Vec<Filter>,
+    /// For each filter, the position of its scan.
+    scan_of: Vec<usize>,
+}
+
+impl MergedScans {
+    /// Replaces each large group of wildcard filters under a common prefix with the scan of that prefix.
+    fn of(filters: &[Filter]) -> Option<Self> {
+        let wildcards = filters
+            .iter()
+            .enumerate()
+            .filter(|(_, filter)| !filter.is_literal());
+        let mut by_prefix: Vec<_> = wildcards
+            .map(|(n, filter)| (filter.literal_prefix(), n))
+            .collect();
+        effort::spend(by_prefix.len());
+        by_prefix.sort_unstable();
+        let (mut shared, mut rest) = (HashMap::new(), &by_prefix[..]);
+        while let Some(&(prefix, _)) = rest.first() {
+            let group;
+            (group, rest) = rest.split_at(rest.partition_point(|(other, _)| other.starts_with(prefix)));
+            if group.len() > SEPARATE_SCANS_MAX {
+                shared.extend(group.iter().map(|(_, n)| (*n, prefix)));
+            }
+        }
+        if shared.is_empty() {
+            return None;
+        }
+        let (mut scans, mut by_shared_prefix) = (Vec::new(), HashMap::new());
+        let mut add = |scan: Filter| {
+            scans.push(scan);
+            scans.len() - 1
+        };
+        let scan_of = filters
+            .iter()
+            .enumerate()
+            .map(|(n, filter)| match shared.get(&n) {
+                None => add(filter.clone()),
+                Some(&prefix) => *by_shared_prefix.entry(prefix).or_insert_with(|| {
+                    add(Filter::parse(&[prefix, FULL].concat()).unwrap_or_else(|_| Filter::all()))
+                }),
+            });
+        let scan_of = scan_of.collect();
+        Some(Self { scans, scan_of })
+    }
+}
 
 /// A set of filters that matches if any of them does. An empty set matches everything.
 #[derive(Debug, Clone, Default)]
 pub struct FilterSet {
     filters: Vec<Filter>,
     /// Built for sets of at least `INDEXED_MIN` filters.
-    index: Option<Arc<SubjectIndex>>,
+    index: Option<Arc<Index>>,
 }
 
 impl PartialEq for FilterSet {
@@ -34,7 +98,12 @@ impl FilterSet {
             filters.clear();
         }
         let is_long = filters.len() >= INDEXED_MIN;
-        let index = is_long.then(|| Arc::new(SubjectIndex::of(filters.iter().map(Filter::as_bytes))));
+        let index = is_long.then(|| {
+            Arc::new(Index {
+                subjects: SubjectIndex::of(filters.iter().map(Filter::as_bytes)),
+                merged: MergedScans::of(&filters),
+            })
+        });
         Self { filters, index }
     }
 
@@ -66,9 +135,29 @@ impl FilterSet {
     #[must_use]
     pub fn first_match(&self, subject: &[u8]) -> Option<usize> {
         match &self.index {
-            Some(index) => index.covering(subject, None).map(|n| n as usize),
+            Some(index) => index.subjects.covering(subject, None).map(|n| n as usize),
             None => self.filters.iter().position(|f| f.matches(subject)),
         }
+    }
+
+    /// The filters with which to search a sorted list for the set's subjects, such that the work does not grow with
+    /// the product of filters and subjects. They may match more than the set; see [`Self::belongs_to_scan`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scans(&self) -> &[Filter] {
+        self.merged().map_or(&self.filters, |merged| &merged.scans)
+    }
+
+    /// Whether `subject`, which the n-th scan has found, matches the set and is counted by that scan and no other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn belongs_to_scan(&self, n: usize, subject: &[u8]) -> bool {
+        let scan_of = |filter: usize| self.merged().map_or(filter, |merged| merged.scan_of[filter]);
+        self.filters.len() <= 1 || self.first_match(subject).map(scan_of) == Some(n)
+    }
+
+    fn merged(&self) -> Option<&MergedScans> {
+        self.index.as_ref()?.merged.as_ref()
     }
 }
 
@@ -181,6 +270,25 @@ mod tests {
             assert_eq!(set.matches(subject.as_bytes()), tried.is_some());
         }
         assert_eq!(set, FilterSet::new(filters));
+    }
+
+    #[test]
+    fn many_wildcards_under_one_prefix_share_a_scan() {
+        let mut filters = vec![filter("a.1.7"), filter("b.*")];
+        filters.extend(
+            (0..100)
+                .flat_map(|n| [format!("a.*.{n}"), format!("a.{n}.*.z")])
+                .map(|t| filter(&t)),
+        );
+        filters.extend((0..100).map(|n| filter(&format!("c.{n}.>"))));
+        let set = FilterSet::new(filters);
+        assert_eq!(set.scans()[..4], ["a.1.7", "b.*", "a.>", "c.0.>"].map(filter));
+        assert_eq!(set.scans().len(), 103);
+        for subject in ["a.1.7", "a.2.7", "a.2.x", "a.5.y.z", "b.x", "c.99.x", "c.100.x"].map(str::as_bytes) {
+            let scans = set.scans().iter().enumerate();
+            let owners = scans.filter(|(n, scan)| scan.matches(subject) && set.belongs_to_scan(*n, subject));
+            assert_eq!(owners.count(), usize::from(set.matches(subject)));
+        }
     }
 
     #[test]

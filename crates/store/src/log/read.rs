@@ -7,7 +7,7 @@ pub(super) mod spans;
 
 use std::ops::{ControlFlow, Range};
 
-use natterjack_subject::FilterSet;
+use natterjack_subject::{FilterSet, effort};
 
 use super::StreamLog;
 use crate::ids::Seq;
@@ -17,6 +17,7 @@ use spans::Span;
 
 impl StreamLog {
     pub(super) fn read(&self, seq: Seq) -> Result<Message, LoadError> {
+        effort::spend(1);
         if seq == Seq::ZERO || seq > self.last() {
             return Err(LoadError::NotFound);
         }
@@ -69,6 +70,7 @@ impl StreamLog {
 
     /// Returns the first live sequence at or after `from`.
     pub(super) fn next_live(&self, from: Seq) -> Option<Seq> {
+        effort::spend(1);
         if from < self.tail_base
             && let Some(seq) = self.next_in_segments(from)
         {
@@ -154,7 +156,7 @@ impl StreamLog {
             return self.count_of_subjects(one);
         }
         let mut total = 0;
-        for n in 0..filter.filters().len() {
+        for n in 0..filter.scans().len() {
             self.each_subject_once(filter, n, b"", &mut |_, state| {
                 total += state.count;
                 ControlFlow::Continue(())
@@ -192,6 +194,7 @@ impl StreamLog {
     }
 
     fn count_live(&self, span: &Span<'_>) -> u64 {
+        effort::spend(effort::REPORT_STEPS);
         let live = match span.segment {
             Some(segment) => {
                 let slots = span.storage_slots(segment.base);

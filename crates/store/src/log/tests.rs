@@ -950,3 +950,38 @@ fn a_disk_that_loses_unread_messages_is_noticed() {
     assert_eq!(plain.store.health(), Health::Ok);
     plain.store.shutdown();
 }
+
+#[test]
+fn many_wildcard_filters_cost_one_pass_over_the_subjects() {
+    const COUNT: u64 = 1_000;
+    let mut run = Run::with(Storage::Memory, 1, LARGE_BUDGET);
+    let mut batch = BatchBuilder::default();
+    for seq in 1..=COUNT {
+        batch.push(&NewRecord {
+            seq: Seq(seq),
+            ts_ns: 1,
+            subject: format!("s.{seq}.{seq}").as_bytes(),
+            ..NewRecord::default()
+        });
+    }
+    let body = EntryBody::Messages(batch.finish());
+    let index = run.commit(body.clone());
+    run.log.append(&Committed { index, body }, &mut IgnoreRemoved);
+    // The literal filter overlaps with a wildcard.
+    let texts = (1..=COUNT)
+        .map(|n| format!("s.*.{}", n * 100))
+        .chain(["s.100.100".to_owned()]);
+    let set = FilterSet::new(
+        texts
+            .map(|text| Filter::parse(text.as_bytes()).unwrap())
+            .collect(),
+    );
+    let steps = natterjack_subject::effort::measure(|| {
+        let expected: Vec<Seq> = (1..=10).map(|n| Seq(n * 100)).collect();
+        assert_eq!(run.log.multi_last(&set, Seq(COUNT), 100).unwrap(), expected);
+        assert_eq!(run.log.num_pending(&set, Seq(1), false).count, 10);
+        assert_eq!(run.log.num_pending(&set, Seq(150), false).count, 9);
+        assert_eq!(run.log.next(&set, Seq(101)).unwrap().seq(), Seq(200));
+    });
+    assert!((1_000..100_000).contains(&steps), "{steps}");
+}

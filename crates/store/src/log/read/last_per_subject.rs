@@ -98,7 +98,7 @@ impl StreamLog {
         up_to: Seq,
         each: &mut dyn FnMut(Seq) -> ControlFlow<()>,
     ) {
-        for n in 0..filters_of(filter).len() {
+        for n in 0..scans_of(filter).len() {
             let mut after = Some(Vec::new());
             while let Some(start_after) = after {
                 let page = self.page_of_lasts(filter, n, &start_after, up_to, each);
@@ -111,7 +111,7 @@ impl StreamLog {
         }
     }
 
-    /// Calls `each` for one page of the subjects after `start_after` whose first matching filter is the n-th.
+    /// Calls `each` for one page of the subjects after `start_after` that belong to the n-th scan.
     fn page_of_lasts(
         &mut self,
         filter: &FilterSet,
@@ -144,8 +144,8 @@ impl StreamLog {
         self.find_last(&FilterSet::new(vec![Filter::parse(subject).ok()?]), up_to)
     }
 
-    /// Calls `each`, in order, for the subjects after `after` that match the n-th filter and no earlier one. Over all
-    /// filters, this visits every subject once.
+    /// Calls `each`, in order, for the subjects after `after` that belong to the n-th of [`FilterSet::scans`]. Over
+    /// all scans, this visits every matching subject once.
     pub(super) fn each_subject_once(
         &mut self,
         filter: &FilterSet,
@@ -153,9 +153,9 @@ impl StreamLog {
         after: &[u8],
         each: &mut dyn FnMut(&[u8], SubjectState) -> ControlFlow<()>,
     ) {
-        let filters = filters_of(filter);
-        self.each_subject_after(&filters[n], after, &mut |text, state| {
-            if filter.first_match(text).is_some_and(|first| first < n) {
+        let scans = scans_of(filter);
+        self.each_subject_after(&scans[n], after, &mut |text, state| {
+            if !filter.belongs_to_scan(n, text) {
                 return ControlFlow::Continue(());
             }
             each(text, state)
@@ -163,10 +163,10 @@ impl StreamLog {
     }
 }
 
-/// The filters of a set; an empty set becomes `>`.
-fn filters_of(filter: &FilterSet) -> Cow<'_, [Filter]> {
+/// The scans of a set; an empty set becomes `>`.
+fn scans_of(filter: &FilterSet) -> Cow<'_, [Filter]> {
     if filter.is_all() {
         return Cow::Owned(vec![Filter::all()]);
     }
-    Cow::Borrowed(filter.filters())
+    Cow::Borrowed(filter.scans())
 }

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use natterjack_subject::{Filter, FilterSet};
+use natterjack_subject::{Filter, FilterSet, effort};
 use parking_lot::Mutex;
 
 use super::collector::SubjectTable;
@@ -145,11 +145,13 @@ impl Postings {
     }
 
     fn slot(&self, position: usize) -> u32 {
+        effort::spend(1);
         word(&self.list, position * 4)
     }
 
     /// Subjects that may match `filter`, because they have its literal prefix.
     fn range(&self, filter: &Filter) -> Range<usize> {
+        effort::spend(1);
         let prefix = filter.literal_prefix();
         let all = self.subjects();
         let start = partition(0..all, |n| self.text(n) < prefix);
@@ -163,7 +165,10 @@ impl Postings {
     /// Number of subjects that a skip scan visits for `set`; `None` if they are more than `max`.
     pub(crate) fn visits(&self, set: &FilterSet, max: usize) -> Option<usize> {
         let (mut visits, mut from) = (0, Vec::new());
-        for filter in set.filters() {
+        if set.scans().len() > max {
+            return None;
+        }
+        for filter in set.scans() {
             let Range { start: mut n, end } = self.range(filter);
             while n < end {
                 visits = Some(visits + 1).filter(|visits| *visits <= max)?;
@@ -179,15 +184,23 @@ impl Postings {
 
     /// Upper bound of the number of subjects to visit for `set`.
     pub(crate) fn lookup_cost(&self, set: &FilterSet) -> usize {
-        set.filters().iter().map(|filter| self.range(filter).len()).sum()
+        if set.scans().len() > self.subjects() {
+            return self.subjects();
+        }
+        let visits: usize = set.scans().iter().map(|filter| self.range(filter).len()).sum();
+        // Each further scan costs a search, even if it visits nothing.
+        visits.max(set.scans().len().saturating_sub(1))
     }
 
     /// Calls `each` with ranges of subjects that match `set`, each subject once.
     fn runs(&self, set: &FilterSet, each: &mut dyn FnMut(Range<usize>)) {
-        for (n, filter) in set.filters().iter().enumerate() {
+        if set.scans().len() > self.subjects() {
+            let matching = (0..self.subjects()).filter(|n| set.matches(self.text(*n)));
+            return matching.for_each(|n| each(n..n + 1));
+        }
+        for (scan, filter) in set.scans().iter().enumerate() {
             let range = self.range(filter);
-            let earlier = &set.filters()[..n];
-            if earlier.is_empty() && (filter.is_literal() || is_prefix(filter)) {
+            if scan == 0 && *filter == set.filters()[0] && (filter.is_literal() || is_prefix(filter)) {
                 each(range);
                 continue;
             }
@@ -196,7 +209,7 @@ impl Postings {
                 let text = self.text(n);
                 n += 1;
                 match skip_scan::next(filter, text, &mut from) {
-                    Next::Match if earlier.iter().any(|f| f.matches(text)) => {}
+                    Next::Match if !set.belongs_to_scan(scan, text) => {}
                     Next::Match => each(n - 1..n),
                     Next::SkipTo => n = skip_scan::seek(n..range.end, |n| self.text(n) < from.as_slice()),
                     Next::End => break,

@@ -253,7 +253,8 @@ impl Upstream {
             self.filters.first_match(subject)?
         };
         let (_, transform) = self.transforms.get(at)?;
-        transform.as_ref()?.apply(subject, &mut || random)
+        let transformed = transform.as_ref()?.apply(subject, &mut || random);
+        transformed.filter(|subject| !subject.is_empty())
     }
 
     /// Value of the header that names a message's origin.

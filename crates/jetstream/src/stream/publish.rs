@@ -60,11 +60,12 @@ impl ParsedHeaders<'_> {
 }
 
 impl Stream {
-    /// Applies the stream's subject transform; `None` if it leaves `subject` alone.
+    /// Applies the stream's subject transform; `None` if it leaves `subject` alone or yields no subject.
     pub(crate) fn stored_subject(&self, now: Now, subject: &[u8]) -> Option<Vec<u8>> {
         self.transform
             .as_ref()
             .and_then(|t| t.apply(subject, &mut || now.mono_ns))
+            .filter(|transformed| !transformed.is_empty())
     }
 
     /// Decides on `message`, and appends its record to `batch` if it is stored. `interest` says whether a stored
@@ -76,6 +77,7 @@ impl Stream {
         batch: &mut BatchBuilder,
         interest: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Verdict {
+        natterjack_subject::effort::spend_on(message.payload.len());
         let transformed = self.stored_subject(now, message.subject);
         let message = Incoming {
             subject: transformed.as_deref().unwrap_or(message.subject),

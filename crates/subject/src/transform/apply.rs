@@ -3,12 +3,15 @@
 use smallvec::SmallVec;
 
 use super::{DestinationToken, Transform};
+use crate::effort;
 use crate::matches::matches;
+use crate::routable::SUBJECT_LEN_MAX;
 
 /// 32-bit FNV-1a, the hash that nats-server uses for partitions.
 #[must_use]
 pub(super) fn fnv1a<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
-    pieces.into_iter().flatten().fold(0x811c_9dc5, |hash: u32, byte| {
+    let pieces = pieces.into_iter().inspect(|piece| effort::spend_on(piece.len()));
+    pieces.flatten().fold(0x811c_9dc5, |hash: u32, byte| {
         (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
     })
 }
@@ -20,7 +23,8 @@ struct Input<'a> {
 }
 
 impl Transform {
-    /// Transforms `subject`. Returns `None` if it does not match the source.
+    /// Transforms `subject`. Returns `None` if it does not match the source. The result is empty, and so not a
+    /// subject, if it would be longer than [`SUBJECT_LEN_MAX`] or the functions leave nothing.
     pub fn apply(&self, subject: &[u8], random: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
         if !matches(subject, &self.source) {
             return None;
@@ -30,12 +34,16 @@ impl Transform {
             subject,
             tokens: &tokens,
         };
-        let mut out = Vec::with_capacity(subject.len() + self.destination.len());
+        let mut out = Vec::with_capacity(SUBJECT_LEN_MAX.min(subject.len() + self.destination.len()));
         for (n, part) in self.parts.iter().enumerate() {
             if n > 0 {
                 out.push(b'.');
             }
+            effort::spend_on(subject.len());
             self.push_part(part, &input, random, &mut out);
+            if out.len() > SUBJECT_LEN_MAX {
+                return Some(Vec::new());
+            }
         }
         Some(out)
     }

@@ -2,6 +2,7 @@
 
 use super::apply::fnv1a;
 use super::{DestinationToken, TransformError};
+use crate::effort;
 
 /// The function names. As in nats-server, the first letter of each word may be in either case.
 const NAMES: &[&str] = &[
@@ -41,8 +42,10 @@ fn split_tokens(destination: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let (mut start, mut at, mut inside) = (0, 0, false);
     let bytes = destination.as_bytes();
+    let last_closing = destination.rfind("}}");
+    effort::spend(bytes.len());
     while at < bytes.len() {
-        if bytes[at..].starts_with(b"{{") && destination[at..].contains("}}") {
+        if bytes[at..].starts_with(b"{{") && last_closing.is_some_and(|closing| closing > at) {
             inside = true;
         } else if bytes[at..].starts_with(b"}}") {
             inside = false;

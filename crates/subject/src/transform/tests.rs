@@ -199,3 +199,35 @@ fn arbitrary_text_does_not_panic() {
         }
     });
 }
+
+#[test]
+fn a_result_beyond_the_limit_is_empty() {
+    use crate::routable::SUBJECT_LEN_MAX;
+    let token = "x".repeat(SUBJECT_LEN_MAX / 2 - 1);
+    assert_eq!(apply("*", "$1.$1", &token).unwrap().len(), token.len() * 2 + 1);
+    for destination in ["$1.$1.abc", "{{SliceFromLeft(1,1)}}.abc", &["$1"; 500].join(".")] {
+        assert_eq!(apply("*", destination, &token).unwrap(), "");
+    }
+}
+
+#[test]
+fn extreme_numbers_keep_the_token_or_are_refused() {
+    for name in [
+        "left",
+        "right",
+        "splitFromLeft",
+        "splitFromRight",
+        "sliceFromLeft",
+        "sliceFromRight",
+    ] {
+        for number in ["2147483647", "-2147483648", "0"] {
+            let destination = format!("{{{{{name}(1,{number})}}}}");
+            assert_eq!(apply("*", &destination, "abc").unwrap(), "abc");
+        }
+        assert!(Transform::new("*", &format!("{{{{{name}(1,18446744073709551615)}}}}")).is_err());
+    }
+    assert_eq!(
+        apply("*", "{{partition(-1,1)}}.{{random(0)}}", "abc").unwrap(),
+        "0.0"
+    );
+}

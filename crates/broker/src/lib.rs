@@ -4,6 +4,7 @@
 //! - [`account`] holds subscriptions, [`router`] delivers messages to them, and [`conn`] is the receiving connection.
 //! - [`login`], [`operator`] and [`ocsp`] decide who may connect.
 //! - [`link`] connects to other servers, and [`system`] publishes the events of the system account.
+//! - [`preempt`] keeps one account's long work from delaying the others.
 //!
 //! The tasks of client connections are in `natterjack-frontend`. This crate reaches the layers above only through the
 //! traits `JetStreamHooks`, `PeerHooks` and `RequestHandlers`.
@@ -20,5 +21,6 @@ pub mod login;
 pub mod mqtt;
 pub mod ocsp;
 pub mod operator;
+pub mod preempt;
 pub mod router;
 pub mod system;

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use crate::effort;
 use crate::token::{FULL, PARTIAL, SEPARATOR, tokens};
 
 /// Marks the absence of a key.
@@ -75,6 +76,7 @@ impl SubjectIndex {
     }
 
     fn child(&mut self, at: usize, token: &[u8]) -> usize {
+        effort::spend(1);
         if let Some(next) = self.nodes[at].next.get(token) {
             return *next as usize;
         }
@@ -92,6 +94,7 @@ impl SubjectIndex {
         let mut lowest = NONE;
         let mut stack = vec![(0, 0)];
         while let Some((at, depth)) = stack.pop() {
+            effort::spend(1);
             let node: &Node = &self.nodes[at as usize];
             // No key in this subtree is lower.
             if node.ends.min(node.longer) >= lowest {
@@ -124,6 +127,7 @@ impl SubjectIndex {
         let mut lowest = NONE;
         let mut stack: smallvec::SmallVec<[(u32, usize); 16]> = smallvec::smallvec![(0, 0)];
         while let Some((at, depth)) = stack.pop() {
+            effort::spend(1);
             let node = &self.nodes[at as usize];
             let Some(token) = tokens.get(depth).copied() else {
                 lowest = lowest.min(other(node.ends));

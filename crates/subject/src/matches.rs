@@ -1,5 +1,6 @@
 //! Subject against filter: match, subset, overlap. No allocation.
 
+use crate::effort;
 use crate::token::{FULL, PARTIAL, tokens};
 
 /// Whether the literal subject `literal` is matched by `filter`.
@@ -14,6 +15,7 @@ pub fn matches(literal: &[u8], filter: &[u8]) -> bool {
 /// Whether everything that `subset` matches is also matched by `of`. For a literal `subset` this is [`matches`].
 #[must_use]
 pub fn is_subset(subset: &[u8], of: &[u8]) -> bool {
+    effort::spend_on(subset.len().max(of.len()));
     let mut left = tokens(subset);
     let mut right = tokens(of);
     loop {
@@ -33,6 +35,7 @@ pub fn is_subset(subset: &[u8], of: &[u8]) -> bool {
 /// Whether some subject is matched by both filters (nats-server's `SubjectsCollide`).
 #[must_use]
 pub fn collides(a: &[u8], b: &[u8]) -> bool {
+    effort::spend_on(a.len().max(b.len()));
     let mut left = tokens(a);
     let mut right = tokens(b);
     loop {

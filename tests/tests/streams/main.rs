@@ -6,6 +6,7 @@ mod consumers;
 mod direct_batches;
 mod kv;
 mod limits;
+mod long_requests;
 mod object_store;
 mod origins;
 mod publish;

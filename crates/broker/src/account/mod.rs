@@ -23,6 +23,7 @@ use crate::link::gateway;
 use crate::link::leaf::interest::Leafs;
 use crate::link::route::interest::Interest;
 use crate::login::callout::Inbox;
+use crate::preempt::{self, Turns};
 use crate::router::deferred::Deferrals;
 use crate::router::deferred::leaderless::leader_marker_stream;
 use crate::router::dispatcher::Count;
@@ -36,6 +37,8 @@ use uncounted::UncountedSubs;
 pub const GLOBAL_ACCOUNT: &str = "$G";
 /// Name of the system account.
 pub(crate) const SYSTEM_ACCOUNT: &str = "$SYS";
+/// Most subscriptions that are removed under one lock, which the account's publishers wait for.
+const UNSUBSCRIBE_BATCH: usize = 1024;
 
 /// Counters of one direction of an account's traffic.
 #[derive(Debug, Default)]
@@ -86,7 +89,7 @@ pub struct Account {
     pub name: Arc<str>,
     /// Display name from the account's JWT, if it has one.
     tag: ArcSwapOption<String>,
-    pub sublist: RwLock<Sublist<SubRef>>,
+    pub sublist: preempt::RwLock<Sublist<SubRef>>,
     /// Changes with every change of `sublist`, so that caches can be checked without the lock.
     pub(crate) generation: Arc<AtomicU64>,
     /// Watchers of interest, by literal subject.
@@ -135,6 +138,8 @@ pub struct Account {
     pub responses: ResponseTable,
     /// Inbox for auth callout responses, if the callout service runs in this account.
     pub(crate) callout_inbox: OnceLock<Arc<Inbox>>,
+    /// Shared by the account's JetStream tasks.
+    pub turns: Arc<Turns>,
 }
 
 /// Limits of an account; `None` is unlimited.
@@ -166,7 +171,7 @@ impl Account {
         let generation = sublist.generation_handle();
         Self {
             name: name.into(),
-            sublist: RwLock::new(sublist),
+            sublist: preempt::RwLock::new(sublist),
             generation,
             watchers: Mutex::default(),
             watcher_count: AtomicU64::new(0),
@@ -193,6 +198,7 @@ impl Account {
             imports: Imports::default(),
             responses: ResponseTable::default(),
             callout_inbox: OnceLock::new(),
+            turns: Arc::default(),
         }
     }
 
@@ -327,6 +333,13 @@ impl Account {
 
     /// Removes many subscriptions at once.
     pub fn unsubscribe_all(&self, subs: &[Arc<Sub>]) {
+        preempt::watch(|| {
+            subs.chunks(UNSUBSCRIBE_BATCH)
+                .for_each(|batch| self.unsubscribe_batch(batch))
+        });
+    }
+
+    fn unsubscribe_batch(&self, subs: &[Arc<Sub>]) {
         let refs: Vec<SubRef> = subs.iter().map(|s| SubRef(Arc::clone(s))).collect();
         for sub in subs {
             sub.closed.store(true, Ordering::Relaxed);
@@ -334,6 +347,7 @@ impl Account {
         }
         self.sublist.write().remove_batch(&refs);
         for sub in subs {
+            natterjack_subject::effort::spend(1);
             self.on_unsubscribe(sub);
         }
     }

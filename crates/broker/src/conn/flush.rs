@@ -13,6 +13,9 @@ use tokio::runtime::Handle;
 
 use super::{CloseReason, Conn, Kind};
 
+/// Steps of effort that the system call of a flush counts for.
+const FLUSH_STEPS: usize = 16;
+
 type Batch = Mutex<Vec<Arc<Conn>>>;
 
 thread_local! {
@@ -64,6 +67,7 @@ fn flush_batch(batch: &Batch) {
 
 /// Writes the queued output of `conn`, and closes it if that fails.
 pub(crate) fn flush_now(conn: &Conn) {
+    natterjack_subject::effort::spend(FLUSH_STEPS);
     if conn.outbound.flush(&conn.io) == Flushed::Failed {
         conn.close(CloseReason::WriteError);
     }

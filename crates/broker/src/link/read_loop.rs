@@ -13,6 +13,7 @@ use tokio::io::Ready;
 
 use super::{Refused, ServerLink, wait_ready};
 use crate::conn::{CloseReason, backpressure};
+use crate::preempt;
 use crate::router::dispatcher::Dispatcher;
 
 /// Buffer space reserved for one read, in bytes.
@@ -36,6 +37,10 @@ pub(crate) trait LinkHandler: Send {
 
 /// Reads operations and passes them to `handler` until the connection closes.
 pub(crate) async fn read_loop(handler: &mut impl LinkHandler) {
+    preempt::watched(pin!(read_until_closed(handler))).await;
+}
+
+async fn read_until_closed(handler: &mut impl LinkHandler) {
     let conn = Arc::clone(&handler.link().conn);
     // The handshake may have buffered operations that follow it.
     parse(handler);
@@ -53,6 +58,7 @@ pub(crate) async fn read_loop(handler: &mut impl LinkHandler) {
             None => {}
         }
         handler.link().check_timers();
+        preempt::yield_if_overdue().await;
     }
 }
 
@@ -83,6 +89,7 @@ async fn on_ready(handler: &mut impl LinkHandler, ready: Ready) {
         }
         let conn = &handler.link().conn;
         match read {
+            Ok(true) if preempt::is_overdue() => break,
             Ok(true) if !conn.is_closed() => {}
             Ok(_) => return,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,

@@ -15,6 +15,7 @@ mod request_info;
 pub mod sub;
 pub mod trace;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,6 +23,7 @@ use natterjack_auth::access::Action;
 use natterjack_jsapi::extensions::publish_limits::creates_consumers;
 use natterjack_net::socket::write::{LINE_END, Parts, Queued};
 use natterjack_proto::encode;
+use natterjack_subject::effort;
 use natterjack_subject::routable::is_argument;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
@@ -44,6 +46,8 @@ use trace::Undelivered;
 const INBOX: &[u8] = b"_INBOX.";
 /// Prefix of the subjects on which consumers acknowledge deliveries.
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+/// Most matching queue groups that are each searched for in the list that another server has sent.
+const SEARCHED_QUEUES_MAX: usize = 16;
 
 /// Encoded forms of a message, with and without headers, made on demand.
 #[derive(Debug, Default)]
@@ -202,8 +206,15 @@ impl Dispatcher {
             return false;
         }
         let plain = if group.is_none() { &matched.plain[..] } else { &[] };
+        let many_groups = message
+            .groups
+            .filter(|_| matched.queues.len() > SEARCHED_QUEUES_MAX);
+        let served: Option<HashSet<&[u8]>> = many_groups.map(|groups| groups.iter().collect());
         let queues = matched.queues.iter().filter(|queue| {
-            let is_served = message.groups.is_none_or(|groups| groups.contains(&queue.name));
+            let is_served = match &served {
+                Some(served) => served.contains(&*queue.name),
+                None => message.groups.is_none_or(|groups| groups.contains(&queue.name)),
+            };
             is_served && group.is_none_or(|group| *group == *queue.name)
         });
         self.deliver(to, plain.iter(), queues, message)
@@ -374,6 +385,7 @@ impl Dispatcher {
         to: &[u8],
         encoded: &mut Encoded,
     ) -> bool {
+        effort::spend_on(message.body.len());
         if sub.rejects_consumer_deliveries() && *message.subject != *to {
             return false;
         }

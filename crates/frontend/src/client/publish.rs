@@ -10,13 +10,17 @@ use natterjack_broker::router::dispatcher::Mapped;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::no_responders::send_no_responders;
 use natterjack_proto::{Publish, ServerError};
-use natterjack_subject::is_valid_publish;
+use natterjack_subject::{effort, is_valid_publish};
 
 use super::session::Session;
+
+/// Bytes of headers that count as one step of effort. Tracing and imports parse them several times.
+const HEADER_STEP_BYTES: usize = 4;
 
 impl Session {
     pub(super) fn on_publish(&mut self, publish: &Publish<'_>, shared: Option<&Bytes>) {
         self.received.add(publish.body.len());
+        effort::spend(publish.headers().len() / HEADER_STEP_BYTES);
         if self.connect.pedantic && !is_valid_publish(publish.subject) {
             self.send_error(&ServerError::InvalidPublishSubject);
         }

@@ -9,6 +9,7 @@ use std::io;
 
 use bytes::{Buf, BytesMut};
 use natterjack_broker::conn::CloseReason;
+use natterjack_broker::preempt;
 use natterjack_net::clock;
 use natterjack_net::socket::buffer_pool;
 use natterjack_net::socket::io::count_copy;
@@ -215,10 +216,10 @@ impl Task {
     }
 
     /// Whether the next operation, which starts with the byte `next`, must wait: either a login is pending, or the task
-    /// has made so many deliveries that it must yield.
+    /// has made so many deliveries or run for so long that it must yield.
     fn must_pause(&mut self, next: u8) -> bool {
         self.session.log_in_without_connect(next);
-        self.interrupted = self.session.dispatcher.sent.messages >= DELIVERIES_MAX;
+        self.interrupted = self.session.dispatcher.sent.messages >= DELIVERIES_MAX || preempt::is_overdue();
         self.interrupted || self.session.pending_login.is_some() || self.session.conn.is_closed()
     }
 

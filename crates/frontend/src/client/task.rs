@@ -14,6 +14,7 @@ use bytes::BytesMut;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::backpressure::wait_for_capacity;
 use natterjack_broker::conn::{CloseReason, Conn};
+use natterjack_broker::preempt;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_net::socket::keepalive::Due;
 use natterjack_net::socket::write::{Backlog, Flushed};
@@ -40,7 +41,7 @@ pub(super) async fn serve(broker: Arc<Broker>, conn: Arc<Conn>) {
     let mut task = Task::new(&broker, &conn);
     // Setup and teardown are boxed, so that their state does not enlarge every client's task.
     Box::pin(task.handshake()).await;
-    task.run().await;
+    preempt::watched(pin!(task.run())).await;
     Box::pin(task.finish()).await;
 }
 
@@ -198,7 +199,7 @@ impl Task {
         natterjack_net::spawn::yield_now().await;
     }
 
-    /// Flushes the output caused by the last read. If the read was interrupted after too many deliveries, processes the
+    /// Flushes the output caused by the last read. If the read was interrupted to let other tasks run, processes the
     /// rest in batches and yields between them.
     pub(super) async fn finish_batch(&mut self) {
         loop {

@@ -25,6 +25,7 @@ mod subscribe;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -32,6 +33,7 @@ use natterjack_broker::account::Account;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::{CloseReason, Conn};
 use natterjack_broker::mqtt::trace;
+use natterjack_broker::preempt;
 use natterjack_config::Tls;
 use natterjack_mqtt::encode;
 use natterjack_net::format::seconds;
@@ -136,8 +138,9 @@ pub(crate) fn admit(
     let is_lame_duck = broker.lame_duck.load(Ordering::Relaxed);
     if broker.on_opened(&conn) && !uses_reserved_fd && !is_lame_duck {
         let (owner, failed_conn) = (Arc::clone(broker), Arc::clone(&conn));
+        let (broker, mqtt) = (Arc::clone(broker), Arc::clone(mqtt));
         spawn_isolated(
-            client::serve(Arc::clone(broker), Arc::clone(mqtt), conn),
+            async move { preempt::watched(pin!(client::serve(broker, mqtt, conn))).await },
             move || {
                 failed_conn.clean_up_after_panic();
                 owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());

@@ -23,10 +23,12 @@ mod stream;
 mod stream_request;
 mod template;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use natterjack_broker::conn::Conn;
 use natterjack_broker::link::api_interest::is_stream_request;
+use natterjack_broker::preempt;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::Service;
@@ -34,6 +36,7 @@ use natterjack_jetstream::has_api_level;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::mailbox::{ByteReservation, Mailbox};
+use natterjack_subject::effort;
 use tokio::time::timeout;
 
 use self::admission::Mode;
@@ -165,6 +168,11 @@ impl Service for ApiService {
 
 /// Runs the account's API task until it is aborted.
 pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQueue>>) {
+    let turns = Arc::clone(&account.account.turns);
+    turns.run(pin!(handle_requests(account, mailbox))).await;
+}
+
+async fn handle_requests(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQueue>>) {
     let mut task = ApiTask {
         outbox: account.outbox(),
         mailbox: Arc::clone(&mailbox),
@@ -182,6 +190,8 @@ pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQ
         }
         mailbox.take(&mut requests);
         for work in requests.drain() {
+            effort::spend(effort::REPORT_STEPS);
+            preempt::yield_if_overdue().await;
             match work {
                 Work::Call(mut request) => {
                     request.claim = Some(Arc::new(mailbox.backpressure.reserve(request.weight())));

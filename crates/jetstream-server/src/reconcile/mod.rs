@@ -12,6 +12,7 @@ pub(crate) mod quorum;
 
 use std::sync::Arc;
 
+use natterjack_broker::preempt::watched_task;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_peers::{Peers, Topic};
 
@@ -42,11 +43,11 @@ async fn start_node(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
         GroupRequest::Summary(summary).into()
     });
     for (name, task) in natterjack_cluster::tasks(&node, events) {
-        jetstream.track_task(spawn_critical(name, task));
+        jetstream.track_task(spawn_critical(name, watched_task(task)));
     }
     jetstream.track_task(spawn_critical(
         "The task that records durable consumers",
-        durables::run(Arc::downgrade(&node)),
+        watched_task(durables::run(Arc::downgrade(&node))),
     ));
     let usage_task = usage::sync_loop(Arc::downgrade(&node), Arc::downgrade(&jetstream));
     jetstream.track_task(spawn_critical("The task that syncs account usage", usage_task));

@@ -103,11 +103,13 @@ pub(crate) fn start_copying(stream: &Arc<Stream>, account: &JsAccount) {
     let config = stream.config();
     let origins = config.mirror.iter().chain(&config.sources);
     for key in origins.map(natterjack_jetstream::source::index_name) {
+        natterjack_subject::effort::spend(1);
         let Some(account) = account.jetstream.account(&account.account.name) else {
             return;
         };
         if stream.active_origins.lock().insert(key.clone()) {
-            tokio::spawn(run(Arc::clone(stream), account, key));
+            let turns = Arc::clone(&account.account.turns);
+            tokio::spawn(turns.run_in_background(run(Arc::clone(stream), account, key)));
         }
     }
 }

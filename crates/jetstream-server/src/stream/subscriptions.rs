@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_broker::account::Account;
+use natterjack_broker::preempt;
 use natterjack_broker::router::deferred::leaderless::{leader_marker_stream, pull_subject};
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Routed, no_responders};
@@ -245,7 +246,7 @@ pub(crate) fn update(stream: &Arc<Stream>, account: &Account) {
     if let Some(mirror) = config.mirror.as_ref().filter(|_| answers_for_origin) {
         desired.extend(direct_get_subs(stream, &mirror.name, true));
     }
-    replace(&mut subs, desired, account);
+    preempt::watch(|| replace(&mut subs, desired, account));
 }
 
 /// Withdraws the route interest in publishes, pulls and acks until the next [`update`]. Direct gets are not affected.

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use natterjack_broker::preempt;
 use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::stream::config::check_texts;
@@ -36,6 +37,7 @@ use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_lev
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking, yield_now};
 use natterjack_net::timer::Timer;
+use natterjack_subject::effort;
 use tokio::time::timeout;
 
 use self::consumer_creation::CreationQueue;
@@ -61,6 +63,8 @@ use crate::time;
 
 /// Maximum number of messages that consumers deliver in one round.
 const ROUND_MESSAGES: usize = 1024;
+/// Steps of effort that an item of the inbox counts for, besides those of its loops.
+const ITEM_STEPS: usize = 16;
 /// Interval of the checks whether an overloaded store has caught up.
 const OVERLOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -132,7 +136,12 @@ impl StreamTask {
     }
 
     /// Runs rounds until [`Self::end`] is called.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
+        let turns = Arc::clone(&self.cx.outbox.dispatcher.account.turns);
+        turns.run(pin!(self.run_rounds())).await;
+    }
+
+    async fn run_rounds(mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
         let mut timer = Timer::default();
@@ -160,7 +169,7 @@ impl StreamTask {
                 let _timed_out = timeout(OVERLOAD_POLL_INTERVAL, self.cx.stream.inbox.wait_for_items()).await;
                 continue;
             }
-            if has_more {
+            if has_more || preempt::is_overdue() {
                 yield_now().await;
                 continue;
             }
@@ -217,6 +226,7 @@ impl StreamTask {
         }
         let mut items = std::mem::take(&mut inbox.items);
         for item in items.drain(..) {
+            effort::spend(ITEM_STEPS);
             match item {
                 // The leader receives the message too.
                 Item::Publish(_) | Item::Refused(_) if self.cx.is_follower => {}

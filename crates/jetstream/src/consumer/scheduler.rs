@@ -27,6 +27,7 @@ pub(crate) struct TakenChanges {
 impl Consumers {
     /// Updates the run queue, the dirty list and the deadline of a consumer after its state changed.
     pub(super) fn reschedule(&mut self, id: u32, now: Now) {
+        natterjack_subject::effort::spend(1);
         let Some(consumer) = self.slots.get_mut(&id) else {
             return;
         };

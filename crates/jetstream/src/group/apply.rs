@@ -144,6 +144,7 @@ impl StreamGroup {
             let covers = |(covering_rollup, only): &(Seq, Option<&[u8]>)| {
                 *seq < *covering_rollup && only.is_none_or(|s| s == *subject)
             };
+            natterjack_subject::effort::spend(rollups.len());
             rollups.iter().position(covers)
         };
         let mut removed_counts = vec![0u64; rollups.len()];

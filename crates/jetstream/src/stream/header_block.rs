@@ -20,6 +20,7 @@ pub(crate) fn value<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
 
 /// Start and end of the line with the field `name`.
 fn locate(block: &[u8], name: &str) -> Option<(usize, usize)> {
+    natterjack_subject::effort::spend(block.len() / 32);
     // Most names are absent, and a search for each would cost more than a look at the few line starts.
     let value_at = |at: usize| at + name.len() + 1;
     let has_name = |at: &usize| {

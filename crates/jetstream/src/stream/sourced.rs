@@ -37,6 +37,7 @@ impl Stream {
         let sources = self.config.sources.iter().map(|origin| (origin, false));
         let mut all = Vec::new();
         for (origin, is_mirror) in mirror.chain(sources) {
+            natterjack_subject::effort::spend(1 + before.len());
             let same = |u: &Upstream| u.config == *origin && u.is_mirror == is_mirror;
             let upstream = match before.iter().position(same) {
                 Some(at) => before.swap_remove(at),

@@ -157,6 +157,7 @@ impl<'a> Reader<'a> {
     fn value(&mut self) -> Result<Json<'a>, JsonError> {
         let mut open = Vec::new();
         loop {
+            natterjack_subject::effort::spend(1);
             let first = self.next()?;
             let value = if matches!(first, b'{' | b'[') {
                 open.push(self.open(first, open.len())?);

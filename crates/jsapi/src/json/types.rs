@@ -142,6 +142,7 @@ const fn list_type(item: &str) -> &'static str {
 }
 
 pub(super) fn encode_list<T: GoJson>(items: &[T], out: &mut Vec<u8>) {
+    natterjack_subject::effort::spend(items.len());
     out.push(b'[');
     for (n, item) in items.iter().enumerate() {
         if n > 0 {

@@ -4,6 +4,7 @@ use super::{Decoding, GoFields, GoJson, Json};
 
 /// Appends `text` as a JSON string; `<`, `>`, `&` and line separators are escaped as Go does by default.
 pub fn text(out: &mut Vec<u8>, text: &str) {
+    natterjack_subject::effort::spend_on(text.len());
     out.push(b'"');
     let is_plain = |b: &u8| matches!(b, b' '..=b'~') && !b"\"\\<>&".contains(b);
     let (plain, rest) = text.split_at(text.bytes().take_while(is_plain).count());

@@ -1,5 +1,7 @@
 //! Removes one message.
 
+use natterjack_subject::effort;
+
 use super::checkpoint::Erase;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
@@ -23,6 +25,7 @@ impl StreamLog {
     }
 
     pub(super) fn apply_remove(&mut self, seq: Seq, erase: bool, removed: &mut dyn Removed) -> bool {
+        effort::spend(1);
         if seq < self.state.first_seq || seq > self.last() {
             return false;
         }

@@ -2,8 +2,12 @@
 
 use std::cmp::Ordering;
 
+use natterjack_subject::effort;
+
 /// Bytes of a text that are compared as one number.
 const KEY_BYTES: usize = 8;
+/// Steps of [`effort`] that sorting takes per item.
+const SORT_STEPS: usize = 4;
 
 /// Memory per item while sorting, bytes: its number twice, and its key.
 pub(crate) const ITEM_BYTES: usize = size_of::<(u64, u32)>() + size_of::<u32>();
@@ -28,6 +32,7 @@ pub(crate) fn sort_by_text<'a>(numbers: &mut [u32], text: impl Fn(u32) -> &'a [u
     let Some(first) = numbers.first().map(|n| text(*n)) else {
         return;
     };
+    effort::spend(numbers.len() * SORT_STEPS);
     let common = numbers.iter().fold(first.len(), |common, n| {
         common_prefix_len(&first[..common], text(*n))
     });

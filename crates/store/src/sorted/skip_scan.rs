@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use natterjack_subject::{Filter, tokens};
+use natterjack_subject::{Filter, effort, tokens};
 
 /// Position of the next match for a filter, relative to a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,7 @@ fn put(out: &mut Vec<u8>, parts: [&[u8]; 3]) {
 
 /// Checks whether `text` matches `filter`; if not, writes the next candidate to `from`.
 pub(crate) fn next(filter: &Filter, text: &[u8], from: &mut Vec<u8>) -> Next {
+    effort::spend_on(text.len());
     let (mut wanted, mut actual) = (tokens(filter.as_bytes()).peekable(), tokens(text));
     // Start of the current token, and end of the last one that a wildcard matched.
     let (mut at, mut wildcard_end) = (0, None);

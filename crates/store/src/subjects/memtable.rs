@@ -121,6 +121,7 @@ impl Memtable {
 
     /// Merges the lists without dead rows, whose numbers can be reused.
     fn merge(&mut self) {
+        natterjack_subject::effort::spend(self.sorted.len());
         let mut list = std::mem::take(&mut self.sorted);
         order::sort_by_text(&mut self.recent, |n| self.rows.text(n));
         list.append(&mut self.recent);

@@ -173,6 +173,7 @@ impl Subjects {
 
     /// State of `subject`, if it has live messages.
     pub(crate) fn get(&self, subject: &[u8]) -> Result<Option<SubjectState>, Damaged> {
+        natterjack_subject::effort::spend(1);
         let hash = self.hasher.hash_one(subject);
         match self.table.find(subject, hash) {
             Some(n) => Ok(live(self.table.layer_entry(n))),
@@ -182,6 +183,7 @@ impl Subjects {
 
     /// Adds a new last message of `subject`. Returns the subject's previous state.
     pub(crate) fn add(&mut self, subject: &[u8], seq: Seq) -> Result<Option<SubjectState>, Damaged> {
+        natterjack_subject::effort::spend(1);
         let mut history = std::mem::take(&mut self.scratch);
         let found = self.lookup(subject, &mut history)?;
         let before = found.before;

@@ -83,6 +83,7 @@ fn send_message(
     batch: Option<(u64, u64)>,
     no_headers: bool,
 ) {
+    natterjack_subject::effort::spend_on(message.payload().len());
     let name = cx.stream.name.clone();
     let headers = if no_headers {
         Vec::new()

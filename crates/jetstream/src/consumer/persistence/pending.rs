@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use natterjack_subject::effort;
+
 /// Probes of a search that assume consecutive sequences, before it bisects.
 const GUESSES: usize = 4;
 
@@ -84,6 +86,7 @@ impl PendingMap {
 
     #[inline]
     fn find(&self, sseq: u64) -> Result<usize, usize> {
+        effort::spend(1);
         let hint = self.hint.0.load(Relaxed);
         if self.items.get(hint).is_some_and(|p| p.sseq == sseq) {
             return Ok(hint);
@@ -173,10 +176,14 @@ impl PendingMap {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Pending> {
-        self.items.iter().filter(|p| !p.acked)
+        self.items
+            .iter()
+            .inspect(|_| effort::spend(1))
+            .filter(|p| !p.acked)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
+        effort::spend(self.items.len());
         self.items.iter_mut().filter(|p| !p.acked)
     }
 }

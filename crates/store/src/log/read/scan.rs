@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use natterjack_subject::FilterSet;
+use natterjack_subject::{FilterSet, effort};
 
 use super::spans::{Span, slot_of};
 use crate::ids::Seq;
@@ -190,6 +190,7 @@ impl StreamLog {
         let has_lost = self.has_lost();
         let (mut cursor, mut planner) = (SpanCursor::new(self, span), IndexPlanner::new(span));
         loop {
+            effort::spend(1);
             if let Some(postings) = planner.index_if_cheaper(self, filter, *misses) {
                 let left = cursor.seq(self, span)..span.seqs.end;
                 match self.next_indexed(span, &postings, filter, &left) {

@@ -197,15 +197,14 @@ impl JsAccount {
     }
 
     /// The stream configs and limits to validate a new config against.
-    pub(super) fn configs(&self) -> Configs<'_> {
+    pub(super) fn configs(&self) -> Configs {
         let index = if self.jetstream.is_clustered() {
             &self.assigned_configs
         } else {
             &self.local_configs
         };
         Configs {
-            // A recursive read lock, since validation may take the lock again.
-            index: index.read_recursive(),
+            index: Box::new(index.read().clone()),
             is_enabled: self.is_enabled(),
             environment: self.environment.load_full(),
         }

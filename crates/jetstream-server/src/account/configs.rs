@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use natterjack_broker::preempt;
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::stream::{Context, NoStreams, Streams};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_subject::sublist::{Sublist, Subscriber};
-use parking_lot::RwLockReadGuard;
+use parking_lot::Mutex;
 
 /// One of a stream's subjects.
 #[derive(Debug, Clone)]
@@ -47,45 +48,98 @@ fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = StreamSub
         })
 }
 
-/// The stream configs of an account, indexed by name and by subject, and the storage that they reserve.
+/// A stream's group and config.
+type Entry = (u64, Arc<StreamConfig>);
+
+/// A change of a stream's config that the trie has yet to follow.
 #[derive(Debug)]
-pub(crate) struct ConfigIndex {
-    streams: HashMap<String, (u64, Arc<StreamConfig>)>,
-    subjects: Sublist<StreamSubject>,
-    /// Bytes reserved through `max_bytes`: by file streams, then by memory streams.
-    reserved: [i128; 2],
+struct Change {
+    indexed: Option<Entry>,
+    current: Option<Entry>,
 }
 
-impl Default for ConfigIndex {
+/// The subjects of all streams. Only a check for overlaps updates the trie, since that can take long, and configs are
+/// recorded under locks that other accounts need.
+#[derive(Debug)]
+struct Subjects {
+    trie: preempt::RwLock<Sublist<StreamSubject>>,
+    /// By stream name.
+    changes: Mutex<HashMap<String, Change>>,
+}
+
+impl Default for Subjects {
     fn default() -> Self {
         Self {
-            streams: HashMap::new(),
-            subjects: Sublist::with_cache(false),
-            reserved: [0; 2],
+            trie: preempt::RwLock::new(Sublist::with_cache(false)),
+            changes: Mutex::default(),
         }
     }
+}
+
+impl Subjects {
+    fn record(&self, name: &str, before: Option<Entry>, current: Option<Entry>) {
+        let mut changes = self.changes.lock();
+        let indexed = changes.remove(name).map_or(before, |change| change.indexed);
+        if indexed.is_some() || current.is_some() {
+            changes.insert(name.to_owned(), Change { indexed, current });
+        }
+    }
+
+    /// Whether one of `wanted` overlaps with a subject of a stream whose group is not `except`.
+    fn overlaps(&self, wanted: &[String], except: Option<u64>) -> bool {
+        let mut trie = self.trie.write();
+        let changes = std::mem::take(&mut *self.changes.lock());
+        for (group, config) in changes.values().filter_map(|change| change.indexed.as_ref()) {
+            for entry in subjects(*group, config) {
+                trie.remove(&entry);
+            }
+        }
+        for (group, config) in changes.values().filter_map(|change| change.current.as_ref()) {
+            for entry in subjects(*group, config) {
+                // Old configs may have invalid subjects. Those overlap with nothing.
+                let _invalid = trie.insert(entry);
+            }
+        }
+        wanted.iter().any(|subject| {
+            let mut found = false;
+            trie.overlapping(subject.as_bytes(), &mut |entry| {
+                found |= Some(entry.group) != except
+            });
+            found
+        })
+    }
+}
+
+/// The stream configs of an account, indexed by name and by subject, and the storage that they reserve. A clone is
+/// cheap, and serves to validate without holding a lock.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct ConfigIndex {
+    streams: Arc<HashMap<String, Entry>>,
+    /// Shared with clones, which therefore see later changes of subjects.
+    subjects: Arc<Subjects>,
+    /// Bytes reserved through `max_bytes`: by file streams, then by memory streams.
+    reserved: [i128; 2],
 }
 
 impl ConfigIndex {
     /// Inserts or replaces a stream's config.
     pub(crate) fn insert(&mut self, group: u64, config: Arc<StreamConfig>) {
-        self.remove(&config.name);
-        for entry in subjects(group, &config) {
-            // Old configs may have invalid subjects. Those overlap with nothing.
-            let _invalid = self.subjects.insert(entry);
-        }
         self.reserved[storage_index(config.storage)] += i128::from(config.max_bytes.max(0));
-        self.streams.insert(config.name.clone(), (group, config));
+        let (name, entry) = (config.name.clone(), (group, config));
+        let before = Arc::make_mut(&mut self.streams).insert(name.clone(), entry.clone());
+        self.on_replaced(&name, before, Some(entry));
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
-        let Some((group, config)) = self.streams.remove(name) else {
-            return;
-        };
-        for entry in subjects(group, &config) {
-            self.subjects.remove(&entry);
+        let before = Arc::make_mut(&mut self.streams).remove(name);
+        self.on_replaced(name, before, None);
+    }
+
+    fn on_replaced(&mut self, name: &str, before: Option<Entry>, current: Option<Entry>) {
+        if let Some((_, config)) = &before {
+            self.reserved[storage_index(config.storage)] -= i128::from(config.max_bytes.max(0));
         }
-        self.reserved[storage_index(config.storage)] -= i128::from(config.max_bytes.max(0));
+        self.subjects.record(name, before, current);
     }
 
     /// Bytes reserved by all streams with this storage type, other than the stream `except`.
@@ -110,13 +164,7 @@ impl Streams for ConfigIndex {
 
     fn overlaps(&self, subjects: &[String], except: &str) -> bool {
         let except = self.streams.get(except).map(|(group, _)| *group);
-        let mut found = false;
-        for subject in subjects {
-            self.subjects.overlapping(subject.as_bytes(), &mut |entry| {
-                found |= Some(entry.group) != except;
-            });
-        }
-        found
+        self.subjects.overlaps(subjects, except)
     }
 
     fn all(&self) -> Vec<&StreamConfig> {
@@ -124,16 +172,16 @@ impl Streams for ConfigIndex {
     }
 }
 
-/// A consistent view of an account's stream configs and limits. Holds a lock, so it must not live across an await.
+/// A view of an account's stream configs and limits.
 #[derive(Debug)]
-pub(crate) struct Configs<'a> {
-    pub(crate) index: RwLockReadGuard<'a, ConfigIndex>,
+pub(crate) struct Configs {
+    pub(crate) index: Box<ConfigIndex>,
     /// Whether JetStream is enabled; otherwise its streams are hidden.
     pub(super) is_enabled: bool,
     pub(crate) environment: Arc<Environment>,
 }
 
-impl Configs<'_> {
+impl Configs {
     /// The visible streams.
     pub(crate) fn streams(&self) -> &dyn Streams {
         if self.is_enabled { &*self.index } else { &NoStreams }
@@ -185,5 +233,17 @@ mod tests {
         index.remove("A");
         assert!(!overlaps(&index, "b", "") && index.config("A").is_none());
         assert_eq!((index.all().len(), index.reserved(Storage::File, "")), (1, 0));
+    }
+
+    #[test]
+    fn recording_a_config_does_not_index_its_subjects() {
+        let mut index = ConfigIndex::default();
+        let view = index.clone();
+        index.insert(2, config("A", &["a"], 0));
+        index.insert(3, config("B", &["b"], 0));
+        index.remove("B");
+        assert!(index.subjects.trie.read().is_empty() && view.config("A").is_none());
+        assert_eq!(index.subjects.changes.lock().len(), 1);
+        assert!(index.overlaps(&["*".to_owned()], "") && !index.overlaps(&["*".to_owned()], "A"));
     }
 }

@@ -14,18 +14,17 @@ fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
     stream.members.len() > 1 || registry.origin(stream.group).is_some()
 }
 
-fn replicated(registry: &Registry, stream: &Assigned) -> Option<Arc<ReplicatedStream>> {
+fn replicated(stream: &Assigned) -> Arc<ReplicatedStream> {
     let config = &stream.config;
-    can_fail_over(registry, stream).then(|| {
-        Arc::new(ReplicatedStream {
-            group: stream.group,
-            name: config.name.clone(),
-            subjects: if config.no_ack {
-                Vec::new()
-            } else {
-                config.subjects.clone()
-            },
-        })
+    natterjack_subject::effort::spend(config.subjects.len());
+    Arc::new(ReplicatedStream {
+        group: stream.group,
+        name: config.name.clone(),
+        subjects: if config.no_ack {
+            Vec::new()
+        } else {
+            config.subjects.clone()
+        },
     })
 }
 
@@ -54,16 +53,21 @@ impl JetStreamHooks for JetStream {
     }
 
     fn replicated_stream(&self, account: &str, name: &str) -> Option<Arc<ReplicatedStream>> {
-        self.meta_group()?
-            .read(|registry| replicated(registry, registry.stream(account, name)?))
+        let stream = self.meta_group()?.read(|registry| {
+            let stream = registry.stream(account, name)?;
+            can_fail_over(registry, stream).then(|| Arc::clone(stream))
+        });
+        stream.map(|stream| replicated(&stream))
     }
 
     fn replicated_stream_for(&self, account: &str, subject: &[u8]) -> Option<Arc<ReplicatedStream>> {
+        // The subjects are searched outside the meta state's lock, which all accounts share.
+        let meta = self.meta_group()?;
+        let streams: Vec<_> = meta.read(|registry| registry.of_account(account).cloned().collect());
         let matches = |filter: &String| is_subset(subject, filter.as_bytes());
-        self.meta_group()?.read(|registry| {
-            let mut streams = registry.of_account(account);
-            replicated(registry, streams.find(|s| s.config.subjects.iter().any(matches))?)
-        })
+        let stream = streams.iter().find(|s| s.config.subjects.iter().any(matches))?;
+        let is_replicated = meta.read(|registry| can_fail_over(registry, stream));
+        is_replicated.then(|| replicated(stream))
     }
 
     fn expects_leader(&self, group: u64) -> bool {

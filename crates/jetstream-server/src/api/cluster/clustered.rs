@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use natterjack_broker::preempt::watched_task;
 use natterjack_broker::router::sub::Target;
 use natterjack_cluster::assignment::{moves, placement, servers_of};
 use natterjack_cluster::rpc::await_leader;
@@ -372,13 +373,12 @@ impl ApiTask {
             subject.is_empty() || candidates.any(|candidates| collides(candidates.as_bytes(), subject))
         };
         let account = &self.account.account.name;
-        node.meta.read(|registry| {
-            let candidates = registry.of_account(account);
-            candidates
-                .filter(|assigned| is_match(&assigned.config))
-                .cloned()
-                .collect()
-        })
+        // The subjects are searched outside the meta state's lock, which all accounts share.
+        let mut streams: Vec<_> = node
+            .meta
+            .read(|registry| registry.of_account(account).cloned().collect());
+        streams.retain(|assigned| is_match(&assigned.config));
+        streams
     }
 
     fn names_clustered(&mut self, node: &ClusterNode, request: &Request, kind: &str) -> bool {
@@ -397,7 +397,7 @@ impl ApiTask {
             .parse("JSApiStreamListRequest", self.account.is_strict())?;
         let all = self.matching_assignments(&pending.node, &params);
         let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
-        tokio::spawn(pending.respond_with_list(paging, streams));
+        tokio::spawn(watched_task(pending.respond_with_list(paging, streams)));
         Ok(())
     }
 }

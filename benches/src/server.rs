@@ -174,6 +174,12 @@ impl Server {
         self.inner.log().unwrap_or_default()
     }
 
+    /// The logs of all servers of its cluster.
+    #[must_use]
+    pub fn all_logs(&self) -> String {
+        self.members().map(Self::log).collect()
+    }
+
     fn proc_file(&self, name: &str) -> String {
         std::fs::read_to_string(format!("/proc/{}/{name}", self.inner.process().id())).unwrap_or_default()
     }

@@ -1,5 +1,7 @@
 //! Latency that one client sees while other clients load the server. This bystander sends a PING every millisecond.
 
+pub(super) mod hostile;
+
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::thread::sleep;

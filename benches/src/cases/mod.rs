@@ -149,7 +149,11 @@ const PACKED: &str = "\"storage\":\"file\",\"compression\":\"s2\"";
 
 /// All cases.
 pub fn all_cases() -> impl Iterator<Item = &'static Case> {
-    CASES.iter().chain(shapes::CASES).chain(shapes::ordering::CASES)
+    CASES
+        .iter()
+        .chain(bystander::hostile::CASES)
+        .chain(shapes::CASES)
+        .chain(shapes::ordering::CASES)
 }
 
 const CASES: &[Case] = &[

@@ -437,6 +437,7 @@ impl JsAccount {
         // catalog's entry does that.
         if stream.config().storage == Storage::File
             && (deletion == Deletion::Unlogged
+                || stream.offline_cause().is_some()
                 || ended.as_mut().is_none_or(|ended| ended.group.store().has_files()))
             && let Err(error) = self.jetstream.disown(stream.group).await
         {

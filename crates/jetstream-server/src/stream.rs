@@ -11,8 +11,8 @@ pub(crate) mod subscriptions;
 pub(crate) mod task;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use natterjack_broker::account::Watcher;
@@ -36,6 +36,7 @@ use super::meta::ChangedConsumers;
 use backlog::Backlog;
 use inbox::{Inbox, Item, QueueLimits};
 use task::ConsumerGroupInfo;
+use task::offline::Failure;
 
 /// Inbox size above which publishers are throttled.
 const INBOX_BYTES: usize = 4 * 1024 * 1024;
@@ -86,6 +87,8 @@ pub struct Stream {
     pub(crate) has_gap: AtomicBool,
     /// Whether entries were applied since `state` was published.
     pub(crate) is_state_stale: AtomicBool,
+    /// Set once a panic has taken this replica offline.
+    failure: OnceLock<Failure>,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
     /// Notifies local mirrors and sources of new messages.
@@ -145,6 +148,7 @@ impl Stream {
             is_verified: AtomicBool::new(false),
             has_gap: AtomicBool::new(false),
             is_state_stale: AtomicBool::new(false),
+            failure: OnceLock::new(),
             published: AtomicU64::new(0),
             new_messages: Notify::new(),
             active_origins: Mutex::default(),

@@ -13,6 +13,7 @@ pub mod listen;
 pub mod log;
 pub mod mailbox;
 pub mod ocsp;
+pub mod panics;
 pub mod platform;
 pub mod socket;
 pub mod spawn;

@@ -23,6 +23,8 @@ pub struct Backpressure {
     limit: usize,
     has_capacity: Notify,
     closed: AtomicBool,
+    /// Whether the limit no longer applies, although items are still accepted.
+    is_lifted: AtomicBool,
     /// When a producer first found the queue full since its last progress, nanoseconds; 0 if none has.
     full_since: AtomicU64,
     /// The byte count at that time. Only a lower count is progress, since messages that bypass the limit raise and
@@ -62,6 +64,7 @@ impl Backpressure {
             limit,
             has_capacity: Notify::new(),
             closed: AtomicBool::new(false),
+            is_lifted: AtomicBool::new(false),
             full_since: AtomicU64::new(0),
             bytes_when_full: AtomicUsize::new(0),
             sheds_load,
@@ -128,10 +131,16 @@ impl Backpressure {
         self.sheds_load && self.is_stalled()
     }
 
+    /// Stops holding producers back, for good.
+    pub fn lift(&self) {
+        self.is_lifted.store(true, Ordering::Relaxed);
+        self.has_capacity.notify_waiters();
+    }
+
     /// Whether producers should wait.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.limit && !self.closed.load(Ordering::Relaxed)
+        self.bytes.load(Ordering::Relaxed) > self.limit && !self.is_lifted.load(Ordering::Relaxed)
     }
 
     /// Waits until the byte count is within the limit, or the mailbox is closed.
@@ -215,7 +224,7 @@ impl<P: MailboxQueue> Mailbox<P> {
             std::mem::take(&mut *queue)
         };
         drop(remaining);
-        self.backpressure.has_capacity.notify_waiters();
+        self.backpressure.lift();
     }
 
     /// Waits until the mailbox is not empty.

@@ -2,20 +2,20 @@
 
 use std::cell::Cell;
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 use crate::log::FATAL;
+use crate::panics::catch_async;
 
-/// Spawns a task whose panic aborts the process, so that a supervisor restarts it. That is better than a stream that
-/// never responds.
+/// Spawns a task whose panic aborts the process, so that a supervisor restarts it. For tasks that all accounts depend
+/// on.
 pub fn spawn_critical(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {
-        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            tracing::error!(target: FATAL, "{name} panicked: aborting the server");
+        if let Err(cause) = catch_async(task).await {
+            tracing::error!(target: FATAL, "{name} {cause}: aborting the server");
             std::process::abort();
         }
     })
@@ -32,9 +32,9 @@ pub fn spawn_isolated(
 /// Runs `clean_up` if `task` panics. Uses combinators, since an `async` block would store the task twice, for every
 /// connection.
 fn catch_panic(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl Future<Output = ()> {
-    AssertUnwindSafe(task).catch_unwind().map(|result| {
-        if result.is_err() {
-            tracing::error!("A connection task panicked: please report this with the lines above");
+    catch_async(task).map(|result| {
+        if let Err(cause) = result {
+            tracing::error!("A connection task {cause}. Please report this");
             clean_up();
         }
     })

@@ -2,6 +2,7 @@
 //! order.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, OnceLock};
@@ -15,19 +16,20 @@ pub type Wake = Box<dyn Fn() + Send + Sync>;
 
 /// Outcome of a job.
 #[derive(Debug)]
-pub(crate) struct Outcome<T>(Arc<Mutex<Option<T>>>);
+pub(crate) struct Outcome<T>(Arc<Mutex<Option<std::thread::Result<T>>>>);
 
 impl<T> Outcome<T> {
-    /// Takes the outcome, once the job has ended.
+    /// Takes the outcome, once the job has ended. A panic of the job continues here, in the stream that it belongs to.
     pub(crate) fn take(&self) -> Option<T> {
-        self.0.lock().take()
+        let outcome = self.0.lock().take()?;
+        Some(outcome.unwrap_or_else(|payload| resume_unwind(payload)))
     }
 }
 
 impl<T, E> Outcome<Result<T, E>> {
     /// Whether the job has ended with an error.
     pub(crate) fn is_err(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(Result::is_err)
+        matches!(*self.0.lock(), Some(Ok(Err(_)) | Err(_)))
     }
 }
 
@@ -117,14 +119,20 @@ impl Worker {
         self.was_used.store(true, Ordering::Relaxed);
         let slot = Arc::new(Mutex::new(None));
         let (result, notifier) = (Arc::clone(&slot), self.notifier.clone());
+        let is_inline = self.thread.is_inline;
         let job: Job = Box::new(move || {
-            let outcome = job();
+            // The thread serves all streams, so it must survive. A simulation fails at once instead.
+            let outcome = if is_inline {
+                Ok(job())
+            } else {
+                catch_unwind(AssertUnwindSafe(job))
+            };
             *result.lock() = Some(outcome);
             if let Some(wake) = notifier.0.get() {
                 wake();
             }
         });
-        if self.thread.is_inline {
+        if is_inline {
             job();
         } else if let Some(sender) = &*self.thread.sender.lock() {
             let _ended = sender.send(job);
@@ -160,5 +168,20 @@ impl Thread {
 impl Drop for Thread {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_reaches_only_the_owner_of_its_job() {
+        let worker = Worker::start().unwrap();
+        let failed = worker.submit::<()>(|| panic!("on purpose"));
+        let other = worker.for_stream().submit(|| 7);
+        worker.drain();
+        assert_eq!(other.take(), Some(7));
+        assert!(catch_unwind(AssertUnwindSafe(|| failed.take())).is_err());
     }
 }

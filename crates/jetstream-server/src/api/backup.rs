@@ -46,7 +46,9 @@ impl ApiTask {
             with_consumers,
             reply,
         });
-        let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;
+        let (packing, state) = head
+            .await
+            .ok_or_else(|| stream.offline_error().unwrap_or(errors::STREAM_NOT_FOUND))?;
         let chunk = clamp_size(params.chunk_size, 128 * 1024, 1024, 1024 * 1024);
         let options = SnapshotOptions {
             deliver_subject: params.deliver_subject,

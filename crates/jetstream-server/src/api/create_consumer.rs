@@ -165,6 +165,10 @@ impl ParsedCreation {
 }
 
 impl ConsumerCreation {
+    pub(crate) fn refuse(&self, cx: &mut StreamContext, error: ApiError) {
+        self.api.refuse(cx, error);
+    }
+
     /// Step 3: parses the request, and queues it.
     pub(super) fn wait_for_turn(self, task: &mut StreamTask) {
         let parsed = run_blocking(self.api.request.is_large(), || {

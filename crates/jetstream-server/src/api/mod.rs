@@ -36,6 +36,7 @@ use natterjack_jetstream::has_api_level;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::mailbox::{ByteReservation, Mailbox};
+use natterjack_net::panics::catch_async;
 use natterjack_subject::effort;
 use tokio::time::timeout;
 
@@ -201,7 +202,9 @@ async fn handle_requests(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQu
                 Work::PendingPublish(pending) => {
                     let bytes = pending.bytes();
                     task.finish_pending().await;
-                    task.create_stream_for(pending).await;
+                    if let Err(cause) = catch_async(task.create_stream_for(pending)).await {
+                        report_panic(&cause);
+                    }
                     mailbox.release(bytes);
                 }
             }
@@ -220,7 +223,17 @@ struct ApiTask {
 }
 
 impl ApiTask {
+    /// Handles `request`. A panic fails only that request.
     async fn handle(&mut self, request: &Request) {
+        if let Err(cause) = catch_async(self.handle_call(request)).await {
+            let error = report_panic(&cause);
+            if let Some(call) = ApiCall::parse(&request.suffix) {
+                self.respond_error(request, call.response(), &error);
+            }
+        }
+    }
+
+    async fn handle_call(&mut self, request: &Request) {
         let Some(call) = ApiCall::parse(&request.suffix) else {
             return moves::handle_account_move(&self.account, request).await;
         };
@@ -328,6 +341,12 @@ impl ApiTask {
     fn stream(&self, name: &str) -> Option<Arc<Stream>> {
         self.account.stream(name)
     }
+}
+
+/// Logs the panic of a request, and returns the error for its client.
+fn report_panic(cause: &str) -> ApiError {
+    tracing::error!("A JetStream API request {cause}. Please report this");
+    errors::stream_general(format_args!("the request {cause}"))
 }
 
 fn encode_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {

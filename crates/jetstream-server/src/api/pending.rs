@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use natterjack_broker::conn::Conn;
 use natterjack_jsapi::{ApiCall, ApiError};
+use natterjack_net::panics::catch_async;
 
 use super::calls::stream_of;
 use super::{ApiTask, Request, audit};
@@ -51,11 +52,11 @@ impl PendingChanges {
     ) {
         let (request, stream) = (request.clone(), stream.to_owned());
         self.owners.push((stream.clone(), request.conn.clone()));
-        let finished = work.map(move |response| Finished {
+        let finished = catch_async(work).map(move |response| Finished {
             request,
             stream,
             action,
-            response,
+            response: response.unwrap_or_else(|cause| Err(super::report_panic(&cause))),
         });
         self.running.push(finished.boxed());
     }

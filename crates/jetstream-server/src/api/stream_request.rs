@@ -104,6 +104,10 @@ impl StreamApiRequest {
         self.finish(cx, result);
     }
 
+    pub(crate) fn refuse(&self, cx: &mut StreamContext, error: ApiError) {
+        self.finish(cx, Err(error));
+    }
+
     /// Responds with the result or the error.
     pub(super) fn finish(&self, cx: &mut StreamContext, result: Result<Vec<u8>, ApiError>) {
         self.finish_with(cx, &[], result);

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::meta::Assignment;
-use natterjack_jetstream::{Silent, StreamGroup};
 use natterjack_jsapi::stream::Storage as ApiStorage;
 use natterjack_net::format::format_count;
+use natterjack_net::panics::catch;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_raft::Solo;
 use natterjack_store::{MsgStore, Storage, StreamOptions};
@@ -15,6 +16,7 @@ use super::JetStream;
 use crate::account::{JsAccount, limits};
 use crate::storage::{StorageError, strays};
 use crate::stream::Stream;
+use crate::stream::task::offline::{Failure, Replay};
 use crate::stream::task::{Log, StreamTask};
 use crate::time;
 
@@ -38,7 +40,8 @@ impl JetStream {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
         let started_at = std::time::Instant::now();
-        let (stream, task) = self.open_stream(account, assignment)?;
+        let (stream, task) = catch(|| self.open_stream(account, assignment))
+            .unwrap_or_else(|cause| self.stand_in(account, assignment, cause))?;
         let messages = format_count(stream.state.lock().messages);
         let elapsed_ms = started_at.elapsed().as_millis();
         tracing::info!(
@@ -82,6 +85,26 @@ impl JetStream {
         Ok(self.replay_stream(account, assignment, log, store))
     }
 
+    /// Builds an offline stream without messages in place of one whose files could not be opened, so that it is
+    /// reported and can be deleted.
+    fn stand_in(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+        cause: String,
+    ) -> Result<(Arc<Stream>, StreamTask), StorageError> {
+        let options = stream_options(ApiStorage::Memory);
+        let (_, store) = self.store.create_stream(self.allocate_group_id(), &options)?;
+        let names = account.subject_names(&assignment.config.name);
+        let group = StreamGroup::new(assignment.config.clone(), assignment.created, store, names);
+        let (stream, task) = self.build_stream_task(account, assignment, group, Solo::volatile());
+        stream.fail(Failure {
+            cause,
+            has_store: false,
+        });
+        Ok((stream, task))
+    }
+
     /// Rebuilds a stream's state from its last checkpoint and the log entries after it.
     pub(crate) fn replay_stream(
         self: &Arc<Self>,
@@ -96,16 +119,21 @@ impl JetStream {
         let names = account.subject_names(&assignment.config.name);
         let (config, created) = (assignment.config.clone(), assignment.created);
         let mut group = StreamGroup::restore(config, created, store, names, checkpoint, now);
+        let mut replay = Replay::default();
         for entry in log.replay() {
-            group.replay(&entry, now, &mut Silent);
+            replay.apply(&mut group, &entry, now);
         }
-        group.restored(now);
-        if group.label().is_empty() {
+        let failure = replay.finish(|| group.restored(now));
+        if failure.is_none() && group.label().is_empty() {
             // Earlier versions wrote no label.
             group.store().set_label(strays::label(assignment));
             strays::relabel(&mut group);
         }
-        self.build_stream_task(account, assignment, group, Solo::durable(log))
+        let (stream, task) = self.build_stream_task(account, assignment, group, Solo::durable(log));
+        if let Some(cause) = failure {
+            stream.fail_with(cause);
+        }
+        (stream, task)
     }
 
     fn build_stream_task(

@@ -193,7 +193,7 @@ impl JetStream {
         let streams = streams.map(|stream| StreamAvailability {
             account: stream.account.clone(),
             name: stream.name.clone(),
-            has_leader: true,
+            has_leader: stream.offline_cause().is_none(),
             has_quorum: true,
             replicas_configured: 1,
             replicas_online: 1,

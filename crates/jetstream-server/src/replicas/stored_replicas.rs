@@ -2,10 +2,10 @@
 
 use std::io;
 
+use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::filestore::StreamMeta;
 use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Entry, Registry};
-use natterjack_jetstream::{Silent, StreamGroup};
 use natterjack_jsapi::stream::Storage;
 use natterjack_raft::member::{AppliedState, JournalLog, LogStorage as _};
 use natterjack_store::{Committed, EntryBody, GroupId, LogBody, LogIndex, MemberLog, MsgStore};
@@ -14,6 +14,7 @@ use super::error::ReplicaError;
 use crate::instance::streams::stream_options;
 use crate::migration::StoredStream;
 use crate::storage::strays;
+use crate::stream::task::offline::Replay;
 use crate::{JetStream, time};
 
 /// Bytes that are read from a log at a time.
@@ -118,13 +119,13 @@ fn read_replica(
     if gap.is_none() && purged > at && servers > 0 {
         gap = Some("it was being copied from another server".into());
     }
-    let mut uncommitted = 0;
+    let (mut uncommitted, mut replay) = (0, Replay::default());
     if gap.is_none() {
         let mut apply = |index, body: EntryBody| {
             if let EntryBody::Messages(batch) = &body {
                 uncommitted += u64::from(batch.count);
             }
-            group.replay(&Committed { index, body }, now, &mut Silent);
+            replay.apply(&mut group, &Committed { index, body }, now);
         };
         read_entries_after(&log, at.max(purged), &mut apply)?;
         let log = JournalLog::open(log)?;
@@ -132,7 +133,9 @@ fn read_replica(
             gap = Some("its server had lost data, and had not recovered it yet".into());
         }
     }
-    group.lead(now);
+    if let Some(cause) = replay.finish(|| group.lead(now)) {
+        gap = Some(format!("it {cause}"));
+    }
     servers = servers.max(usize::try_from(group.stream().config().num_replicas).unwrap_or(1));
     let (state, snapshot) = group.pin();
     let config = group.stream().config().clone();

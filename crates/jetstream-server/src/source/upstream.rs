@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use natterjack_jetstream::source::{Next, PageRequest, is_own_api, removal};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
+use natterjack_net::panics::catch_async;
 use tokio::time::timeout;
 
 use super::source_task::{OriginRequest, SourceTask};
@@ -108,8 +109,12 @@ pub(crate) fn start_copying(stream: &Arc<Stream>, account: &JsAccount) {
             return;
         };
         if stream.active_origins.lock().insert(key.clone()) {
-            let turns = Arc::clone(&account.account.turns);
-            tokio::spawn(turns.run_in_background(run(Arc::clone(stream), account, key)));
+            let (stream, turns) = (Arc::clone(stream), Arc::clone(&account.account.turns));
+            tokio::spawn(turns.run_in_background(async move {
+                if let Err(cause) = catch_async(run(Arc::clone(&stream), account, key)).await {
+                    stream.fail_with(cause);
+                }
+            }));
         }
     }
 }

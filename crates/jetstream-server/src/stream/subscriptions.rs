@@ -222,6 +222,9 @@ impl Service for DirectGetService {
 pub(crate) fn update(stream: &Arc<Stream>, account: &Account) {
     // Lock first, so that the last of several concurrent calls sees the latest config.
     let mut subs = stream.subs.lock();
+    if stream.offline_cause().is_some() {
+        return;
+    }
     let is_draining = stream.is_draining.load(Ordering::Acquire);
     let is_leader = stream.is_leader() && !is_draining;
     let withdrawn: Vec<_> = subs

@@ -15,6 +15,7 @@ mod consumer_routing;
 pub(crate) mod context;
 pub(crate) mod direct_get;
 mod log;
+pub(crate) mod offline;
 mod overload;
 mod policies;
 pub(crate) mod proposals;
@@ -35,6 +36,7 @@ use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
+use natterjack_net::panics::{catch, catch_async};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking, yield_now};
 use natterjack_net::timer::Timer;
 use natterjack_subject::effort;
@@ -129,23 +131,43 @@ impl StreamTask {
             fast_batches: Vec::new(),
             ended: None,
         };
-        task.routing.rebuild(&mut task.cx, &task.pulls);
-        register_store_waker(&mut task.cx);
-        task.cx.publish_state();
+        let started = catch(|| {
+            task.cx.publish_state();
+            task.routing.rebuild(&mut task.cx, &task.pulls);
+            register_store_waker(&mut task.cx);
+        });
+        if let Err(cause) = started {
+            stream.fail_with(cause);
+        }
         task
     }
 
-    /// Runs rounds until [`Self::end`] is called.
-    pub(crate) async fn run(self) {
+    /// Serves the stream until [`Self::end`] is called, offline after a panic.
+    pub(crate) async fn run(mut self) {
         let turns = Arc::clone(&self.cx.outbox.dispatcher.account.turns);
-        turns.run(pin!(self.run_rounds())).await;
+        let outcome = catch_async(turns.run(pin!(self.run_rounds()))).await;
+        if let Err(cause) = outcome {
+            self.cx.stream.fail_with(cause);
+        }
+        if self.cx.stream.offline_cause().is_some() {
+            self.run_offline().await;
+        }
+        self.cx.stream.inbox.close();
+        self.cx.stream.backlog.release();
+        // A role change may have subscribed again since `end` was called.
+        crate::stream::subscriptions::unsubscribe_all(&self.cx.stream, &self.cx.outbox.dispatcher.account);
+        let StreamContext { group, log, .. } = self.cx;
+        if let Some(ended) = self.ended {
+            ended.send(Ended { group, log });
+        }
     }
 
-    async fn run_rounds(mut self) {
+    /// Runs rounds until the stream ends or has failed.
+    async fn run_rounds(&mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
         let mut timer = Timer::default();
-        loop {
+        while self.cx.stream.offline_cause().is_none() {
             // While the store is overloaded, messages stay in the inbox, which throttles their publishers.
             if self.proposals.is_idle() && self.cx.group.store().is_behind() {
                 self.upkeep.wait_for_store(&mut self.cx).await;
@@ -158,6 +180,7 @@ impl StreamTask {
             });
             let has_more = self.run_round(&mut inbox) || !backlog.is_empty();
             spare = inbox;
+            offline::panic_if_requested(&mut self.cx.group);
             if self.ended.is_some() {
                 break;
             }
@@ -190,14 +213,6 @@ impl StreamTask {
             {
                 yield_now().await;
             }
-        }
-        self.cx.stream.inbox.close();
-        self.cx.stream.backlog.release();
-        // A role change may have subscribed again since `end` was called.
-        crate::stream::subscriptions::unsubscribe_all(&self.cx.stream, &self.cx.outbox.dispatcher.account);
-        let StreamContext { group, log, .. } = self.cx;
-        if let Some(ended) = self.ended {
-            ended.send(Ended { group, log });
         }
     }
 

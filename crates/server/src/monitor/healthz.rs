@@ -147,6 +147,14 @@ fn check_single_replicas(jetstream: &JetStream) -> Result<(), Unhealthy> {
     unhealthy_stream(account, stream, "is incomplete: messages may be lost")
 }
 
+/// Checks that no panic has taken a stream offline.
+fn check_offline_streams(jetstream: &JetStream) -> Result<(), Unhealthy> {
+    match jetstream.offline_streams().into_iter().next() {
+        Some((account, stream, cause)) => unhealthy_stream(account, stream, &format!("is offline: {cause}")),
+        None => Ok(()),
+    }
+}
+
 /// Whether this server is a follower of the stream in the query, and its replica has the consumer in the query.
 async fn replica_has_consumer(server: &Server, query: &Query) -> bool {
     let followed = || {
@@ -207,13 +215,29 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
     if is_liveness {
         return Ok(());
     }
+    // As with damage in the store, a restart by Kubernetes would neither cure a panic nor bring lost messages back.
+    let checks_data = !is_probe && !on("js-meta-only");
+    if checks_data {
+        check_offline_streams(&jetstream)?;
+    }
     check_cluster(&jetstream, on("js-meta-only"))?;
     check_links(server, &jetstream)?;
-    // As with damage in the store, a restart by Kubernetes would not bring lost messages back.
-    if !is_probe && !on("js-meta-only") {
+    if checks_data {
         check_single_replicas(&jetstream)?;
     }
-    let Some(name) = account else { return Ok(()) };
+    match account {
+        Some(name) => check_exists(&jetstream, name, stream, consumer.filter(|_| !has_consumer)),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the account `name` has JetStream, and the stream and consumer that are named.
+fn check_exists(
+    jetstream: &JetStream,
+    name: &str,
+    stream: Option<&str>,
+    consumer: Option<&str>,
+) -> Result<(), Unhealthy> {
     let Some(account) = jetstream.account(name).filter(|a| a.is_enabled()) else {
         return unhealthy(
             StatusCode::NOT_FOUND,
@@ -226,7 +250,7 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
         let text = format!("JetStream stream {wanted:?} not found on account {name:?}");
         return unhealthy(StatusCode::NOT_FOUND, "STREAM", text);
     };
-    match consumer.filter(|_| !has_consumer) {
+    match consumer {
         Some(c) if !stream.consumers.read().contains_key(c.as_bytes()) => unhealthy(
             StatusCode::NOT_FOUND,
             "CONSUMER",

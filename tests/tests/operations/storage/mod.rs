@@ -8,4 +8,5 @@ mod durability;
 mod many_streams;
 mod moving;
 mod out_of_space;
+mod panics;
 mod recovery;

@@ -41,10 +41,23 @@ impl ApiTask {
         let assigned = responsible_stream(call)
             .and_then(|name| node.meta.read(|registry| registry.stream(account, name).cloned()));
         let group_id = assigned.as_ref().map_or(0, |assigned| assigned.group);
-        let replica = node
-            .local_replicas
-            .get(group_id)
-            .filter(|replica| replica.leads() || replica.has_lost_quorum());
+        let replica = node.local_replicas.get(group_id);
+        if let Some(error) = replica
+            .as_ref()
+            .and_then(|replica| replica.stream.offline_error())
+        {
+            let members = &assigned?.members;
+            if members.iter().eq([&node.peers.me()]) {
+                return Some(node);
+            }
+            // Its peers may have later messages, so it answers nothing from its own state.
+            if !members.iter().any(|id| node.peers.claims_lead(*id, group_id)) {
+                let pending = PendingResponse::new(&self.account, &node, request, call.response());
+                respond_after_delay(&node, move || pending.respond_error(&error));
+            }
+            return None;
+        }
+        let replica = replica.filter(|replica| replica.leads() || replica.has_lost_quorum());
         let stream = assigned.map(|assigned| match &replica {
             Some(replica) if replica.responds_without_quorum() => GroupStatus::NoQuorum,
             Some(replica) if replica.has_lost_quorum() => GroupStatus::AwaitsMove,

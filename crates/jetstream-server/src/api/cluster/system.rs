@@ -14,6 +14,7 @@ use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiError, errors, headers, json, response};
 use natterjack_net::mailbox::{Mailbox, MailboxQueue};
+use natterjack_net::panics::catch_async;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_proto::headers::Headers;
 
@@ -126,7 +127,9 @@ impl SystemApiTask {
             mailbox.wait_for_items().await;
             mailbox.take(&mut queue);
             for request in queue.0.drain(..) {
-                self.handle(&request).await;
+                if let Err(cause) = catch_async(self.handle(&request)).await {
+                    crate::api::report_panic(&cause);
+                }
                 mailbox.release(request.weight());
             }
             self.outbox.dispatcher.flush();

@@ -47,7 +47,7 @@ pub(crate) enum ArchiveRequest {
 }
 
 impl ArchiveRequest {
-    pub(super) fn handle(self, cx: &mut StreamContext) {
+    pub(crate) fn handle(self, cx: &mut StreamContext) {
         let group = &mut cx.group;
         match self {
             Self::StartSnapshot {

@@ -64,7 +64,7 @@ pub(crate) enum Query {
 type DurableConfigs = Vec<(String, Option<String>)>;
 
 impl Query {
-    pub(super) fn answer(self, cx: &mut StreamContext) {
+    pub(crate) fn answer(self, cx: &mut StreamContext) {
         match self {
             Self::Info(reply) => reply.send(cx.group.info(time::now())),
             Self::State(reply) => reply.send(cx.group.state()),

@@ -58,7 +58,7 @@ impl Read {
         TaskRequest::Read(self, consistency)
     }
 
-    fn answer(self, task: &mut StreamTask) {
+    pub(super) fn answer(self, task: &mut StreamTask) {
         let cx = &mut task.cx;
         match self {
             Self::Api(request, call) => request.handle(call, task),

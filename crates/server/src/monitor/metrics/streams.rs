@@ -32,6 +32,11 @@ const REPLICA: &[Column<Stream>] = &[
         |s| s.state.lock().lost.as_ref().map_or(0, |lost| lost.bytes),
     ),
     (
+        "stream_offline",
+        "1 if a panic has taken this replica of a stream offline.",
+        |s| s.offline_cause().is_some().into(),
+    ),
+    (
         "stream_elections_total",
         "Elections that this replica of a stream has won.",
         |s| s.elections_won.load(Relaxed),

@@ -101,6 +101,12 @@ impl<'a> Export<'a> {
                 }
             }
         }
+        for (account, name, cause) in jetstream.offline_streams() {
+            self.report.line(format_args!("Stream '{account} > {name}'"));
+            self.report.damage(format_args!(
+                "may be incomplete, or have deleted messages, because it {cause}"
+            ));
+        }
     }
 
     /// Writes the replicas in a cluster member's store, and reports what only other members may have.

@@ -34,8 +34,7 @@ impl Seq {
     /// Before the first message.
     pub const ZERO: Self = Self(0);
 
-    /// The highest sequence that is given to a message. A purge or a first sequence can take a stream beyond it, and the
-    /// stream then refuses messages.
+    /// The highest sequence of a message, so that every range of sequences has an end.
     pub const LIMIT: Self = Self(u64::MAX - 1);
 
     /// The next sequence; the largest number is its own successor.

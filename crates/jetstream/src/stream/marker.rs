@@ -5,6 +5,7 @@ use natterjack_store::{BatchBuilder, Due, Message, NewRecord, Seq, flags};
 
 use super::Stream;
 use super::header_block::{header, push_header};
+use super::publish::check_sequence;
 use crate::clock::Now;
 
 /// Whether `message` is a delete marker itself.
@@ -34,7 +35,9 @@ impl Stream {
         push_header(&mut block, headers::TTL, Nanos(ttl.0).to_string().as_bytes());
         push_header(&mut block, headers::ROLLUP, b"sub");
         block.extend_from_slice(b"\r\n");
-        let seq = self.overlay.last_seq.next();
+        let Ok(seq) = check_sequence(self.overlay.last_seq.next()) else {
+            return false;
+        };
         let ts_ns = now.wall_ns.max(self.overlay.last_ts_ns);
         let record = NewRecord {
             seq,
@@ -55,7 +58,7 @@ impl Stream {
 
     /// Marks the sequence and time stamp as assigned.
     pub(crate) fn mark_assigned(&mut self, seq: Seq, ts_ns: i64) {
-        self.overlay.last_seq = seq;
+        self.overlay.last_seq = seq.min(Seq::LIMIT);
         self.overlay.last_ts_ns = ts_ns;
     }
 }

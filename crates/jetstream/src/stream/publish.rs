@@ -59,6 +59,16 @@ impl ParsedHeaders<'_> {
     }
 }
 
+/// Refuses a sequence beyond the last one, to which a purge or a `first_seq` can take a stream.
+pub(super) fn check_sequence(seq: Seq) -> Result<Seq, ApiError> {
+    if seq > Seq::LIMIT {
+        return Err(errors::stream_store_failed(
+            "the stream has no sequence numbers left",
+        ));
+    }
+    Ok(seq)
+}
+
 impl Stream {
     /// Applies the stream's subject transform; `None` if it leaves `subject` alone or yields no subject.
     pub(crate) fn stored_subject(&self, now: Now, subject: &[u8]) -> Option<Vec<u8>> {
@@ -134,7 +144,10 @@ impl Stream {
         batch: &mut BatchBuilder,
         interest: bool,
     ) -> Verdict {
-        let seq = self.overlay.last_seq.next();
+        let seq = match check_sequence(self.overlay.last_seq.next()) {
+            Ok(seq) => seq,
+            Err(error) => return Verdict::Refused(error),
+        };
         // Time stamps never go back, whatever the clock does.
         let ts_ns = now.wall_ns.max(self.overlay.last_ts_ns);
         let value = parsed.counted.as_ref().map(|c| counter::payload(&c.total));

@@ -9,7 +9,7 @@ use natterjack_store::{BatchBuilder, Message, NewRecord, Seq, flags};
 use super::Stream;
 use super::counter;
 use super::header_block::{has_field, open_headers, parse_ttl, push_header, remove_where, value};
-use super::publish::{Incoming, ParsedHeaders, Verdict};
+use super::publish::{Incoming, ParsedHeaders, Verdict, check_sequence};
 use crate::clock::Now;
 use crate::source::{Position, Upstream, consumer_name, parse_source_header};
 
@@ -123,6 +123,9 @@ impl Stream {
         let last = self.overlay.last_seq;
         if seq <= last {
             return CopyResult::Done;
+        }
+        if let Err(error) = check_sequence(seq) {
+            return CopyResult::Blocked(error);
         }
         let gap = seq.0 - last.0 - 1;
         if gap > GAP_RECORDS_MAX || (gap > 0 && last == Seq::ZERO) {

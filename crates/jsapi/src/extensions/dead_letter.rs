@@ -132,7 +132,7 @@ pub fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
     if let Some(text) = origin.term.filter(|text| !text.is_empty()) {
         push(DETAIL, text);
     }
-    push(HOPS, (hops + 1).to_string().as_bytes());
+    push(HOPS, hops.saturating_add(1).to_string().as_bytes());
     out.extend_from_slice(LINE_END);
     Some(out)
 }

@@ -22,6 +22,11 @@ impl StreamLog {
         };
         let follows = batch.base_seq == self.last().next();
         for (at, record) in batch.records() {
+            if record.seq() > Seq::LIMIT {
+                // An earlier version assigned this sequence, and then could not apply it either.
+                self.context.damage.report_lost(self.group, record.seq());
+                continue;
+            }
             if record.seq() > self.last().next() {
                 self.skip_missing(self.last().next(), record.seq());
             }

@@ -16,6 +16,7 @@ const GAP_MAX: u64 = 1024;
 
 impl StreamLog {
     pub(super) fn apply_skip(&mut self, last: Seq, ts_ns: i64) {
+        let last = last.min(Seq::LIMIT);
         if last < self.last() {
             return;
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::Seq;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -70,6 +71,8 @@ type ModelMessage = (u8, Option<u64>);
 #[derive(Debug, Default)]
 struct Model {
     messages: BTreeMap<u64, ModelMessage>,
+    /// The sequence before the first, which the numbers in steps are relative to.
+    base: u64,
     last: u64,
     ids: BTreeMap<u8, (u64, u64)>,
     msgs: u64,
@@ -77,6 +80,13 @@ struct Model {
 }
 
 impl Model {
+    fn seq(&self, number: u8) -> u64 {
+        match number {
+            0 => 0,
+            _ => self.base.saturating_add(u64::from(number)),
+        }
+    }
+
     fn of(&self, subject: u8) -> Vec<u64> {
         let same = self.messages.iter().filter(|(_, kept)| kept.0 == subject);
         same.map(|(seq, _)| *seq).collect()
@@ -130,15 +140,15 @@ fn sequence(answer: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| !answer.contains("error"))
 }
 
-fn allow(config: &mut natterjack_jsapi::stream::StreamConfig) {
-    config.allow_rollup_hdrs = true;
-    config.allow_msg_ttl = true;
-}
-
 /// Applies `step` to the stream and the model.
 fn run(world: &mut World, model: &mut Model, step: &Step) {
     let now = world.now.mono_ns;
     match *step {
+        Step::Publish { .. } | Step::Expect { .. } | Step::Rollup { .. } | Step::PublishWithTtl { .. }
+            if model.last == Seq::LIMIT.0 =>
+        {
+            assert!(world.publish("s.0", "x").contains("no sequence numbers left"));
+        }
         Step::Publish { subject, id } => {
             let text = id.map(|id| id.to_string());
             let fields: Vec<(&str, &str)> = text.iter().map(|t| ("Nats-Msg-Id", t.as_str())).collect();
@@ -155,8 +165,8 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
             assert_eq!(got, Some(model.last));
         }
         Step::Expect { subject, last } => {
-            let fits = model.of(subject).last().copied().unwrap_or(0) == u64::from(last);
-            let last = last.to_string();
+            let fits = model.of(subject).last().copied().unwrap_or(0) == model.seq(last);
+            let last = model.seq(last).to_string();
             let fields = [("Nats-Expected-Last-Subject-Sequence", last.as_str())];
             let got = sequence(&world.publish_with(&name(subject), "x", &fields));
             if fits {
@@ -176,18 +186,21 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
         }
         Step::Purge { subject, up_to, keep } => {
             // The API allows only one of `up_to` and `keep`.
-            let (up_to, keep) = if up_to > 0 { (up_to, 0) } else { (0, keep) };
-            let up_to = u64::from(up_to);
+            let (up_to, keep) = if up_to > 0 {
+                (model.seq(up_to), 0)
+            } else {
+                (0, keep)
+            };
             let filter = subject.map(name).unwrap_or_default();
             world.command(Command::Purge { filter, up_to, keep });
             model.purge(subject, up_to, keep);
         }
         Step::Delete { seq } => {
             world.command(Command::Delete {
-                seq: u64::from(seq),
+                seq: model.seq(seq),
                 erase: seq % 2 == 0,
             });
-            model.messages.remove(&u64::from(seq));
+            model.messages.remove(&model.seq(seq));
         }
         Step::Limits { msgs, per_subject } => {
             let mut config = world.group.stream().config().clone();
@@ -214,7 +227,7 @@ fn compare(world: &mut World, model: &Model) {
     let state = world.group.info(world.now).state;
     assert_eq!(state.messages, model.messages.len() as u64);
     assert_eq!(state.last_seq, model.last);
-    for seq in 1..=model.last {
+    for seq in model.base + 1..=model.last {
         let message = world.group.store().load(Seq(seq)).ok();
         let subject = message.map(|m| String::from_utf8_lossy(m.subject()).into_owned());
         assert_eq!(
@@ -243,9 +256,18 @@ fn play(cases: u32) {
         failure_persistence: None,
         ..Config::default()
     };
-    let done = TestRunner::new(config).run(&steps(), |steps| {
+    let bases = prop_oneof![2 => Just(0), 1 => Just(u64::MAX - 20)];
+    let done = TestRunner::new(config).run(&(bases, steps()), |(base, steps)| {
+        let allow = |config: &mut StreamConfig| {
+            (config.allow_rollup_hdrs, config.allow_msg_ttl) = (true, true);
+            config.first_seq = if base == 0 { 0 } else { base + 1 };
+        };
         let mut world = World::new(allow);
-        let mut model = Model::default();
+        let mut model = Model {
+            base,
+            last: base,
+            ..Model::default()
+        };
         for step in &steps {
             run(&mut world, &mut model, step);
             match step {

@@ -97,7 +97,8 @@ impl OrphanSegments {
     fn entries(self: &Arc<Self>, seqs: &Range<Seq>, before: LogIndex) -> Vec<RecoveredEntry> {
         let index = LogIndex(before.0 + 1);
         let starts = (seqs.start.0..seqs.end.0).step_by(usize::try_from(ENTRY_SEQS_MAX).unwrap_or(1));
-        let pieces = starts.map(|start| Seq(start)..Seq((start + ENTRY_SEQS_MAX).min(seqs.end.0)));
+        let pieces =
+            starts.map(|start| Seq(start)..Seq(start.saturating_add(ENTRY_SEQS_MAX).min(seqs.end.0)));
         pieces
             .map(|piece| RecoveredEntry::in_segments(index, Arc::clone(self), piece))
             .collect()

@@ -90,6 +90,12 @@ impl Span<'_> {
     }
 }
 
+/// The sequences of a chunk. The last chunk ends with [`Seq::LIMIT`].
+const fn chunk_seqs(number: u64) -> Range<u64> {
+    let start = number * CHUNK;
+    start..start.saturating_add(CHUNK)
+}
+
 /// Splits `seqs` of a segment or of the tail into spans.
 fn split_spans(segment: Option<&Segment>, seqs: Range<u64>) -> impl DoubleEndedIterator<Item = Span<'_>> {
     let is_indexed = segment.is_some_and(|s| s.index.is_some());
@@ -102,7 +108,8 @@ fn split_spans(segment: Option<&Segment>, seqs: Range<u64>) -> impl DoubleEndedI
         seqs: if is_indexed {
             seqs.clone()
         } else {
-            seqs.start.max(number * CHUNK)..seqs.end.min((number + 1) * CHUNK)
+            let chunk = chunk_seqs(number);
+            seqs.start.max(chunk.start)..seqs.end.min(chunk.end)
         },
         segment,
         chunk: (!is_indexed).then_some(number),
@@ -153,7 +160,7 @@ impl StreamLog {
         if let Some(cached) = self.chunks.0.lock().by_number.get(&number) {
             return Some(Arc::clone(cached));
         }
-        let (start, end) = (number * CHUNK, (number + 1) * CHUNK);
+        let Range { start, end } = chunk_seqs(number);
         if end > self.last().0 + 1 || self.storage == Storage::File && self.share.is_over() {
             return None;
         }
@@ -191,7 +198,7 @@ impl StreamLog {
             seq < self.tail_base.0 && segment.is_none_or(|s| s.index.is_some())
         };
         indexes.retain(|number| {
-            let (start, end) = (number * CHUNK, (number + 1) * CHUNK);
+            let Range { start, end } = chunk_seqs(number);
             let is_past = end <= self.state.first_seq.0 || is_sealed(start) && is_sealed(end - 1);
             !is_over && !is_past
         });

@@ -100,7 +100,7 @@ impl StreamTask {
     pub(crate) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
         if let Err(error) = check_texts(group.stream().config()) {
             tracing::error!(
-                "Stream '{} > {}' has a source, subject or transform that is disabled until an update corrects it: {:?}",
+                "Stream '{} > {}' has text that cannot be routed, so a source or subject may not work until it is updated: {:?}",
                 stream.account,
                 stream.name,
                 error.description

@@ -8,7 +8,6 @@ use natterjack_subject::routable::Routable;
 use natterjack_subject::transform::{Transform, TransformError};
 use natterjack_subject::{collides, is_subset};
 
-use super::texts::has_blank_token;
 use super::{Context, invalid};
 
 /// API subjects that only a `no_ack` stream may capture; otherwise it would capture its own acks.
@@ -71,9 +70,6 @@ fn reserved(config: &StreamConfig, subject: &str) -> Result<(), ApiError> {
 pub(super) fn check_mapping(transform: &SubjectTransform) -> Result<(), TransformError> {
     if transform.dest.is_empty() {
         return Ok(());
-    }
-    if has_blank_token(&transform.dest) {
-        return Err(TransformError::Destination);
     }
     Transform::new(&transform.src, &transform.dest).map(drop)
 }

@@ -1,7 +1,7 @@
 //! Checks that the texts of a stream's configuration can be routed. New configurations are refused otherwise. Earlier
-//! versions have stored such texts: those streams open, with the source or transform disabled.
+//! versions have stored such texts: those streams open, with the source disabled.
 
-use natterjack_jsapi::stream::{StreamConfig, StreamSource, SubjectTransform};
+use natterjack_jsapi::stream::{StreamConfig, StreamSource};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::routable::{Routable, SUBJECT_LEN_MAX, Unroutable};
 
@@ -45,22 +45,6 @@ pub(super) fn check_lengths(config: &StreamConfig) -> Result<(), ApiError> {
     )
 }
 
-/// Whether the destination of a transform has white space outside its functions, which its results would keep.
-pub(crate) fn has_blank_token(destination: &str) -> bool {
-    let is_function = |token: &str| token.starts_with("{{") && token.ends_with("}}");
-    let mut tokens = destination.split('.');
-    tokens.any(|token| token.contains(|c: char| c.is_ascii_whitespace()) && !is_function(token))
-}
-
-fn check_destination(destination: &str) -> Result<(), ApiError> {
-    if has_blank_token(destination) {
-        return Err(invalid(format_args!(
-            "destination {destination:?} has white space"
-        )));
-    }
-    Ok(())
-}
-
 /// Checks the prefix under which an external origin delivers.
 pub(super) fn check_deliver_prefix(prefix: &str) -> Result<(), ApiError> {
     let parsed = Routable::literal(prefix).map(drop);
@@ -76,7 +60,7 @@ pub(super) fn check_api_prefix(prefix: &str) -> Result<(), ApiError> {
     })
 }
 
-/// Checks every text from which the requests to an origin, and the subjects of its copies, are made.
+/// Checks every text from which the requests to an origin are made.
 pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(), ApiError> {
     check_each_length(source_texts(source))?;
     let is_bad = |text: &str| !text.is_empty() && Routable::filter(text).is_err();
@@ -99,8 +83,7 @@ pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(),
             check_api_prefix(&external.api)?;
         }
     }
-    let mut transforms = source.subject_transforms.iter();
-    transforms.try_for_each(|SubjectTransform { dest, .. }| check_destination(dest))
+    Ok(())
 }
 
 /// Checks all texts of `config`.
@@ -110,8 +93,5 @@ pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(),
 #[doc(hidden)]
 pub fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     check_each_length(stream_texts(config))?;
-    let transform = config.subject_transform.iter().map(|t| &t.dest);
-    let mut destinations = transform.chain(config.republish.iter().map(|r| &r.dest));
-    destinations.try_for_each(|destination| check_destination(destination))?;
     origins(config).try_for_each(|(origin, is_mirror)| check_origin(origin, is_mirror))
 }

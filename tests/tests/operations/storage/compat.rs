@@ -1,7 +1,7 @@
 //! Stores that released versions wrote open whole: every message, configuration and position is there. See `tests/stores`.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, is_original, within};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, is_original, refusal_of, within};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
@@ -289,5 +289,30 @@ async fn stored_skipped_messages_and_dead_letters_hold() -> Outcome {
     let info = api(&server.client().await?, "CONSUMER.EXPLAIN.S.C", "").await?;
     assert_eq!(info["ordering"]["waiting"], 3039, "{info}");
     assert_eq!(info["dead_letters"]["waiting"], 2, "{info}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn a_store_that_requests_have_poisoned_opens_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("57f54724/poisoned.tar.xz")).await?;
+    let client = server.client().await?;
+    for name in ["KEEP", "LONG", "SOURCE", "END"] {
+        let info = api(&client, &format!("STREAM.INFO.{name}"), "").await?;
+        assert_eq!(info["state"]["messages"], 3, "{name}");
+        let refusal = refusal_of(&client, name, &[], "x").await?;
+        assert_eq!(refusal.map(|r| r.err_code), (name == "END").then_some(10077));
+        let is_reported = server
+            .log()?
+            .contains(&format!("{name}' has text that cannot be routed"));
+        assert_eq!(is_reported, ["LONG", "SOURCE"].contains(&name), "{name}");
+    }
+    let info = api(&client, "STREAM.INFO.SOURCE", "").await?;
+    assert_eq!(info["sources"][0]["error"]["err_code"], 10052);
+    let updated = api(&client, "STREAM.UPDATE.SOURCE", r#"{"name":"SOURCE"}"#).await?;
+    assert!(updated["error"].is_null(), "{updated}");
     Ok(())
 }

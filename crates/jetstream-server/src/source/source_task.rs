@@ -419,7 +419,7 @@ fn to_page(
     acks: &mut PendingAcks,
 ) -> Option<Page> {
     let mut page = Page {
-        start: (stored_seq > 0).then_some(Start::Seq(stored_seq + 1)),
+        start: (stored_seq > 0).then_some(Start::Seq(stored_seq.saturating_add(1))),
         identity: source.identity().to_owned(),
         behind: source.take_behind(),
         ..Page::default()

@@ -132,7 +132,7 @@ impl Allowances {
             return Ok(());
         }
         let reserved = |of: &StreamConfig, min: i64| {
-            i128::from(of.max_bytes.max(min)) * i128::from(self.copies(of.num_replicas))
+            i128::from(of.max_bytes.max(min)).saturating_mul(i128::from(self.copies(of.num_replicas)))
         };
         let reserved_by_others = self
             .others_in_tier(config, streams)
@@ -167,12 +167,12 @@ impl Allowances {
         for used in streams {
             let mut all = Tier::default();
             add_usage(&mut all, &used);
-            info.memory += all.memory;
-            info.storage += all.storage;
-            info.reserved_memory += all.reserved_memory;
-            info.reserved_storage += all.reserved_storage;
-            info.streams += all.streams;
-            info.consumers += all.consumers;
+            info.memory = info.memory.saturating_add(all.memory);
+            info.storage = info.storage.saturating_add(all.storage);
+            info.reserved_memory = info.reserved_memory.saturating_add(all.reserved_memory);
+            info.reserved_storage = info.reserved_storage.saturating_add(all.reserved_storage);
+            info.streams = info.streams.saturating_add(all.streams);
+            info.consumers = info.consumers.saturating_add(all.consumers);
             if self.has_tiers() {
                 let tier = self.tier(used.config.num_replicas);
                 add_usage(info.tiers.entry(tier).or_default(), &used);
@@ -197,10 +197,10 @@ fn add_usage(tier: &mut Tier, used: &Used<'_>) {
         Storage::File => (&mut tier.storage, &mut tier.reserved_storage),
         Storage::Memory => (&mut tier.memory, &mut tier.reserved_memory),
     };
-    *bytes += used.bytes;
-    *reserved_total += reserved;
-    tier.streams += 1;
-    tier.consumers += used.consumers;
+    *bytes = bytes.saturating_add(used.bytes);
+    *reserved_total = reserved_total.saturating_add(reserved);
+    tier.streams = tier.streams.saturating_add(1);
+    tier.consumers = tier.consumers.saturating_add(used.consumers);
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ impl Packer {
 
     /// Adds an entry.
     pub fn add(&mut self, name: &[u8], (ts_ns, seq): (i64, u64), headers: &[u8], payload: &[u8]) {
-        let mut head = Vec::with_capacity(32 + name.len());
+        let mut head = Vec::with_capacity(name.len().saturating_add(32));
         put_uvarint(&mut head, name.len() as u64);
         put_uvarint(&mut head, ((ts_ns << 1) ^ (ts_ns >> 63)).cast_unsigned());
         put_uvarint(&mut head, seq);
@@ -172,7 +172,7 @@ impl<R: Read> Unpacker<R> {
         while at < out.len() {
             match self.from.read(&mut out[at..]) {
                 Ok(0) => return Err(BadArchive::Short),
-                Ok(read) => at += read,
+                Ok(read) => at = at.saturating_add(read),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) if !self.from.get_ref().1 => return Err(BadArchive::Short),
                 // Includes an archive that ends within a block.
@@ -230,7 +230,7 @@ impl<R: Read> Unpacker<R> {
         }
         Ok(Some(Entry {
             name: self.bytes(name_len, NAME_BYTES_MAX)?,
-            ts_ns: (time >> 1).cast_signed() ^ -(time & 1).cast_signed(),
+            ts_ns: (time >> 1).cast_signed() ^ (time & 1).cast_signed().wrapping_neg(),
             seq,
             headers: self.bytes(headers_len, HEADER_BYTES_MAX)?,
             payload: self.bytes(payload_len, PAYLOAD_BYTES_MAX)?,

@@ -31,7 +31,7 @@ impl BatchPermits {
     /// Returns a permit for another batch, if the limit allows.
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Permit> {
         let max = self.max.load(Ordering::Relaxed);
-        let more = |n: usize| (n < max).then_some(n + 1);
+        let more = |n: usize| (n < max).then_some(n.saturating_add(1));
         self.in_use
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
             .ok()

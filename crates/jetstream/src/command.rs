@@ -78,7 +78,7 @@ pub enum Command {
 /// Adds `seq` to ascending ranges.
 pub(crate) fn push_range(ranges: &mut Vec<(u64, u64)>, seq: u64) {
     match ranges.last_mut() {
-        Some((_, last)) if *last + 1 == seq => *last = seq,
+        Some((_, last)) if last.saturating_add(1) == seq => *last = seq,
         Some((first, last)) if (*first..=*last).contains(&seq) => {}
         _ => ranges.push((seq, seq)),
     }

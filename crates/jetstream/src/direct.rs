@@ -187,9 +187,9 @@ struct Budget {
 impl Budget {
     /// Subtracts a message from the budget; returns whether it was the last that fits.
     fn charge(&mut self, message: &Message) -> bool {
-        let size = (message.subject().len() + message.body().len()) as u64;
+        let size = message.subject().len().saturating_add(message.body().len()) as u64;
         self.requested = self.requested.saturating_sub(size);
-        self.allowed = self.allowed.saturating_sub(size + OVERHEAD_BYTES);
+        self.allowed = self.allowed.saturating_sub(size.saturating_add(OVERHEAD_BYTES));
         self.requested == 0 || self.allowed == 0
     }
 }
@@ -250,7 +250,7 @@ fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
         }
     }
     Ok(Many {
-        pending: (wanted.len() - messages.len()) as u64,
+        pending: wanted.len().saturating_sub(messages.len()) as u64,
         messages,
         up_to: Some(up_to),
     })

@@ -4,6 +4,8 @@
 //! its proposals to a log, reports durable entries, and implements its [`Effects`]. It uses no clock, files or sockets,
 //! so all of it runs in a unit test.
 #![forbid(unsafe_code)]
+// Applying an entry must not panic, whatever numbers a request, a header or a backup has brought.
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 
 pub mod allowance;
 pub mod archive;
@@ -15,6 +17,7 @@ pub mod consumer;
 pub mod direct;
 pub mod effect;
 pub mod environment;
+#[expect(clippy::arithmetic_side_effects, reason = "applies no entry, and is fuzzed")]
 pub mod filestore;
 mod group;
 pub mod limits;

@@ -89,8 +89,8 @@ impl Charge {
     /// Iterates over the limits, each with `bytes` scaled by the replicas that count against it.
     fn weighted(&self, bytes: u64) -> impl Iterator<Item = (&Usage, u64)> {
         let weight = |at: usize| {
-            if at + 1 == self.limits.len() {
-                1 + self.extra_replicas
+            if at.saturating_add(1) == self.limits.len() {
+                self.extra_replicas.saturating_add(1)
             } else {
                 1
             }

@@ -20,7 +20,7 @@ pub struct Barrier {
 impl Barrier {
     /// Number of the barrier that will cover the changes made so far.
     pub(crate) const fn upcoming(&self) -> u64 {
-        self.requested + 1
+        self.requested.saturating_add(1)
     }
 
     pub(crate) const fn confirmed(&self) -> u64 {

@@ -105,7 +105,7 @@ impl Held {
 
     #[inline]
     fn is_mostly_settled(&self, pending: usize) -> bool {
-        self.deliveries.len() > 4 * pending + 64
+        self.deliveries.len() > pending.saturating_mul(4).saturating_add(64)
     }
 
     /// The lowest consumer sequence among the `pending` messages, which `is_pending` recognizes by stream sequence.
@@ -172,7 +172,7 @@ impl Held {
         for (from, pattern) in self.tails() {
             if let Some(filter) = tail_filter(pattern, filters) {
                 let mut count_from = |seq| store.num_pending(&filter, Seq(seq), false).count;
-                count += count_from(from).saturating_sub(count_from(cursor));
+                count = count.saturating_add(count_from(from).saturating_sub(count_from(cursor)));
             }
         }
         count

@@ -37,7 +37,7 @@ pub(crate) fn write_key(order: &OrderBy, subject: &[u8], headers: &[u8], key: &m
 
 /// The first value of the header `name`, unless it is empty.
 fn header<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let mut starts = memchr::memchr_iter(b'\n', block).map(|at| &block[at + 1..]);
+    let mut starts = memchr::memchr_iter(b'\n', block).map(|at| &block[at.saturating_add(1)..]);
     let rest = starts.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
     Some(rest[..memchr::memchr(b'\n', rest)?].trim_ascii()).filter(|value| !value.is_empty())
 }

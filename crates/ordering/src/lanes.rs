@@ -239,9 +239,9 @@ impl Lanes {
         if lane.has_backlog {
             return self.update(at, |lane, _| change(lane));
         }
-        self.counts.locked -= usize::from(lane.is_locked());
+        self.counts.locked = self.counts.locked.saturating_sub(usize::from(lane.is_locked()));
         change(lane);
-        self.counts.locked += usize::from(lane.is_locked());
+        self.counts.locked = self.counts.locked.saturating_add(usize::from(lane.is_locked()));
         self.close_if_idle(at);
     }
 
@@ -271,10 +271,10 @@ impl Lanes {
         };
         self.by_seq.insert(seq, at);
         if !self.lanes[at].has_backlog {
-            return self.update_lock(at, |lane| lane.pending += 1);
+            return self.update_lock(at, |lane| lane.pending = lane.pending.saturating_add(1));
         }
         self.update(at, |lane, backlog| {
-            lane.pending += 1;
+            lane.pending = lane.pending.saturating_add(1);
             backlog.queue.pop_front_if(|first| *first == seq);
         });
     }
@@ -314,7 +314,7 @@ impl Lanes {
         }
         self.settled.push_back((barrier, at));
         self.update_lock(at, |lane| {
-            (lane.pending, lane.settled) = (lane.pending - 1, lane.settled + 1)
+            (lane.pending, lane.settled) = (lane.pending.saturating_sub(1), lane.settled.saturating_add(1))
         });
     }
 
@@ -322,7 +322,7 @@ impl Lanes {
     pub(crate) fn confirm(&mut self, barrier: u64) {
         self.crowded_skips = 0;
         while let Some((_, at)) = self.settled.pop_front_if(|(needed, _)| *needed <= barrier) {
-            self.update_lock(at, |lane| lane.settled -= 1);
+            self.update_lock(at, |lane| lane.settled = lane.settled.saturating_sub(1));
         }
     }
 
@@ -387,7 +387,7 @@ impl Lanes {
             if self.crowded_skips >= CROWDED_SKIPS {
                 return Verdict::Wait;
             }
-            self.crowded_skips += 1;
+            self.crowded_skips = self.crowded_skips.saturating_add(1);
         }
         if queued < QUEUE_MAX && skipped < LOOK_AHEAD {
             return Verdict::Skip;

@@ -55,7 +55,7 @@ impl Letters {
         if let Some(letter) = self.letters.remove(&seq) {
             self.due.remove(&(letter.at, seq));
             self.sent.remove(&(letter.at, seq));
-            self.failing -= usize::from(letter.failures > 0);
+            self.failing = self.failing.saturating_sub(usize::from(letter.failures > 0));
         }
     }
 
@@ -123,10 +123,10 @@ impl Letters {
             return;
         }
         let delay = (RETRY_DELAY_NS << letter.failures.min(16)).min(RETRY_DELAY_MAX_NS);
-        self.failing += usize::from(letter.failures == 0);
+        self.failing = self.failing.saturating_add(usize::from(letter.failures == 0));
         (letter.at, letter.failures) = (now_ns.saturating_add(delay), letter.failures.saturating_add(1));
         self.due.insert((letter.at, seq));
-        self.failed_attempts += 1;
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
         self.last_error = error.chars().take(ERROR_CHARS_MAX).collect();
     }
 

@@ -17,6 +17,8 @@
 //! [`Barrier`] reports: unlocking a key, and publishing a dead letter. After a crash, a key thus repeats at most its
 //! latest message, and a message that has a dead letter is never delivered again.
 #![forbid(unsafe_code)]
+// Applying an entry must not panic, whatever numbers a request, a header or a backup has brought.
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 #![allow(missing_docs, reason = "an internal crate")]
 
 mod barrier;

@@ -117,7 +117,9 @@ impl Tracker {
     /// How many of the `delayed` messages and `dead` letters do not count against `max_ack_pending`.
     #[must_use]
     pub fn uncounted(&self, delayed: usize, dead: usize) -> usize {
-        delayed.min(self.settings.max_delayed.unwrap_or(0) as usize) + dead.min(DEAD_UNCOUNTED_MAX)
+        delayed
+            .min(self.settings.max_delayed.unwrap_or(0) as usize)
+            .saturating_add(dead.min(DEAD_UNCOUNTED_MAX))
     }
 
     /// The state for operators, with `delayed` messages, at the monotonic time `now_ns` and the wall clock time `wall`.

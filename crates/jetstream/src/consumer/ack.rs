@@ -56,9 +56,9 @@ pub struct AckCounts {
 impl AckCounts {
     const fn add(&mut self, kind: &AckKind<'_>) {
         match kind {
-            AckKind::Ack | AckKind::Next(_) => self.acks += 1,
-            AckKind::Nak(_) => self.naks += 1,
-            AckKind::Term(_) => self.terms += 1,
+            AckKind::Ack | AckKind::Next(_) => self.acks = self.acks.saturating_add(1),
+            AckKind::Nak(_) => self.naks = self.naks.saturating_add(1),
+            AckKind::Term(_) => self.terms = self.terms.saturating_add(1),
             AckKind::Progress | AckKind::Unknown => {}
         }
     }
@@ -183,7 +183,7 @@ impl Consumer {
                 }
                 self.release_up_to(sseq, outcome);
                 // An ack from before a reset may have a higher consumer sequence than any since.
-                let mut cseq = ack.consumer_seq.min(self.state.next_cseq - 1);
+                let mut cseq = ack.consumer_seq.min(self.state.next_cseq.saturating_sub(1));
                 // The sequence of a redelivery would lift the floor above later messages, whose acks would then be ignored.
                 let pending = &self.state.pending;
                 if ack.delivered > 1 && pending.iter().any(|later| later.sseq > sseq) {
@@ -191,7 +191,7 @@ impl Consumer {
                 }
                 self.change(Change::AckAll { sseq, cseq });
                 self.redeliver.retain(|s| *s > sseq);
-                self.redeliver_set = self.redeliver_set.split_off(&(sseq + 1));
+                self.redeliver_set = self.redeliver_set.split_off(&sseq.saturating_add(1));
             }
         }
         // The ack of a mirror or source covers a whole window of messages.

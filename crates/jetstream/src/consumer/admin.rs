@@ -107,18 +107,24 @@ impl Consumers {
         if consumer.config.ack_policy != AckPolicy::FlowControl || !is_in_range {
             return copied;
         }
-        store.scan(&consumer.filters, Seq(state.floor.stream + 1), &mut |passing| {
-            let seq = passing.record().seq().0;
-            if seq > sseq {
-                return ControlFlow::Break(());
-            }
-            if seq >= state.next_sseq || state.pending.contains(seq) {
-                push_range(&mut copied, seq);
-            }
-            ControlFlow::Continue(())
-        });
+        store.scan(
+            &consumer.filters,
+            Seq(state.floor.stream.saturating_add(1)),
+            &mut |passing| {
+                let seq = passing.record().seq().0;
+                if seq > sseq {
+                    return ControlFlow::Break(());
+                }
+                if seq >= state.next_sseq || state.pending.contains(seq) {
+                    push_range(&mut copied, seq);
+                }
+                ControlFlow::Continue(())
+            },
+        );
         let cseq = state.floor.consumer;
-        consumer.change(delta::Change::Next { sseq: sseq + 1 });
+        consumer.change(delta::Change::Next {
+            sseq: sseq.saturating_add(1),
+        });
         consumer.change(delta::Change::AckAll { sseq, cseq });
         consumer.urgent = true;
         consumer.recount(store);

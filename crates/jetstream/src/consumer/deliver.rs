@@ -126,7 +126,7 @@ impl Consumer {
             if !self.send_message(now, &next, fx, scratch) {
                 return (StopReason::Idle, released);
             }
-            budget.messages -= 1;
+            budget.messages = budget.messages.saturating_sub(1);
             budget.bytes = budget.bytes.saturating_sub(next.message.body().len());
             if !self.acks() {
                 released.push((seq, seq));
@@ -136,11 +136,11 @@ impl Consumer {
 
     fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<NextMessage> {
         while let Some(sseq) = self.redeliver.front().copied().or_else(|| self.resume_delayed()) {
-            let count = self.state.count(sseq).max(1) + 1;
+            let count = self.state.count(sseq).max(1).saturating_add(1);
             let max = u64::try_from(self.config.max_deliver).unwrap_or(u64::MAX);
             if count > max {
                 self.pop_redelivery();
-                self.on_max_deliver(now, sseq, count - 1, fx);
+                self.on_max_deliver(now, sseq, count.saturating_sub(1), fx);
                 continue;
             }
             match store.load(Seq(sseq)) {
@@ -237,7 +237,7 @@ impl Consumer {
     /// Records that no message after the cursor matches.
     pub(super) fn reach_end(&mut self, store: &dyn MsgStore) {
         let stream = store.state();
-        self.no_match_before = stream.last_seq.0 + 1;
+        self.no_match_before = stream.last_seq.0.saturating_add(1);
         // As on nats-server, only a replicated consumer records the sequences that it has skipped.
         if self.is_replicated && self.state.next_sseq < self.no_match_before && stream.lost_msgs == 0 {
             self.change(Change::Next {
@@ -252,7 +252,7 @@ impl Consumer {
                 .held
                 .as_ref()
                 .is_some_and(|held| held.first_waiting().is_some());
-            tracker.waiting *= u64::from(has_waiting);
+            tracker.waiting = tracker.waiting.saturating_mul(u64::from(has_waiting));
             self.num_pending = tracker.waiting;
         }
     }
@@ -334,11 +334,19 @@ impl Consumer {
         }
         let body = if headers_only {
             // With `headers_only`, the added headers count towards the size.
-            message.headers().len().max(NO_HEADERS.len()) + scratch.extra.len()
+            message
+                .headers()
+                .len()
+                .max(NO_HEADERS.len())
+                .saturating_add(scratch.extra.len())
         } else {
             message.body().len()
         };
-        let size = (message.subject().len() + scratch.reply.len() + body) as u64;
+        let size = message
+            .subject()
+            .len()
+            .saturating_add(scratch.reply.len())
+            .saturating_add(body) as u64;
         let request = if self.is_push() {
             if self.is_over_rate(now, size) {
                 // Freeze the pending count at the time the message starts to wait.

@@ -26,7 +26,7 @@ impl Consumers {
             if seq.0 < consumer.cursor() || consumer.is_remote {
                 return;
             }
-            consumer.num_pending += 1;
+            consumer.num_pending = consumer.num_pending.saturating_add(1);
             consumer.runnable = true;
             if !consumer.queued {
                 consumer.queued = true;
@@ -72,7 +72,7 @@ impl Consumers {
         let first_remaining = purged.map(|filter| {
             let only = FilterSet::new(vec![filter.clone()]);
             let next = store.next(&only, state.first_seq);
-            next.map_or(state.last_seq.0 + 1, |m| m.seq().0)
+            next.map_or(state.last_seq.0.saturating_add(1), |m| m.seq().0)
         });
         let ids: Vec<u32> = self.ids().collect();
         for id in ids {
@@ -109,7 +109,7 @@ impl Consumers {
                 subject.is_some_and(|s| consumer.filters.filters().iter().all(|f| f.as_bytes() == s));
             let covers_all_filters = is_only_filter && !consumer.filters.is_all();
             let from = if covers_all_filters { seq.0 } else { first.0 };
-            if from > consumer.state.floor.stream + 1 {
+            if from > consumer.state.floor.stream.saturating_add(1) {
                 consumer.skip_to_keeping_pending(from, now);
                 self.reschedule(id, now);
             }

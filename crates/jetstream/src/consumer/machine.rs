@@ -286,7 +286,9 @@ impl Consumer {
             .iter()
             .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
             .count();
-        self.num_pending = after_cursor + listed as u64 + self.reload_tracker(store);
+        self.num_pending = after_cursor
+            .saturating_add(listed as u64)
+            .saturating_add(self.reload_tracker(store));
     }
 
     /// Applies new filters to the list of `last_per_subject`.

@@ -163,7 +163,7 @@ impl Consumers {
     /// Number of consumers that the API lists. Those of mirrors and sources are hidden.
     #[must_use]
     pub fn listed_count(&self) -> usize {
-        self.by_name.len() - self.hidden
+        self.by_name.len().saturating_sub(self.hidden)
     }
 
     /// Names and ids of listed consumers, by name.
@@ -305,7 +305,7 @@ impl Consumers {
     fn add(&mut self, consumer: Consumer, now: Now) {
         let id = consumer.id;
         self.by_name.insert(consumer.name.clone(), id);
-        self.hidden += usize::from(consumer.config.direct);
+        self.hidden = self.hidden.saturating_add(usize::from(consumer.config.direct));
         self.index(&consumer);
         self.slots.insert(id, Box::new(consumer));
         self.reschedule(id, now);
@@ -388,7 +388,7 @@ impl Consumers {
         if self.lookup(&consumer.name) == Some(id) {
             self.by_name.remove(&consumer.name);
         }
-        self.hidden -= usize::from(consumer.config.direct);
+        self.hidden = self.hidden.saturating_sub(usize::from(consumer.config.direct));
         if let Some(deadline) = consumer.registered_deadline {
             self.deadlines.remove(&(deadline, id));
         }

@@ -48,7 +48,7 @@ impl WaitingPull {
     pub(crate) fn pending_headers(&self) -> String {
         format!(
             "Nats-Pending-Messages: {}\r\nNats-Pending-Bytes: {}\r\n",
-            i128::from(self.remaining) - i128::from(self.implicit_batch),
+            i128::from(self.remaining).saturating_sub(i128::from(self.implicit_batch)),
             self.bytes
         )
     }
@@ -166,7 +166,7 @@ impl Consumer {
 
     /// Answers a `no_wait` request for which there is no message; returns whether it did.
     fn refuse_no_wait(&self, pull: &Pull, reply: &[u8], fx: &mut dyn Effects) -> bool {
-        let available = self.num_pending + self.due_count() as u64;
+        let available = self.num_pending.saturating_add(self.due_count() as u64);
         if available == 0 {
             if pull.expires == Nanos(0) {
                 send_status(fx, reply, "404 No Messages", "");
@@ -250,7 +250,7 @@ impl Consumer {
                 continue;
             }
             if !self.is_eligible(at) {
-                at += 1;
+                at = at.saturating_add(1);
                 continue;
             }
             let w = &self.waiting[at];
@@ -271,8 +271,8 @@ impl Consumer {
         let Some(mut w) = self.waiting.remove(at) else {
             return;
         };
-        w.remaining -= 1;
-        w.delivered += 1;
+        w.remaining = w.remaining.saturating_sub(1);
+        w.delivered = w.delivered.saturating_add(1);
         w.next_heartbeat = now.mono_ns.saturating_add(w.heartbeat);
         if w.bytes_limited {
             w.bytes = w.bytes.saturating_sub(size);

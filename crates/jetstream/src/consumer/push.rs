@@ -66,8 +66,9 @@ impl Consumer {
             return false;
         }
         let spent = |bytes: u64| {
-            let nanos = u128::from(bytes) * 8 * 1_000_000_000 / u128::from(self.config.rate_limit_bps);
-            u64::try_from(nanos).unwrap_or(u64::MAX)
+            let bit_nanos = u128::from(bytes).saturating_mul(8 * 1_000_000_000);
+            let nanos = bit_nanos.checked_div(u128::from(self.config.rate_limit_bps));
+            u64::try_from(nanos.unwrap_or(0)).unwrap_or(u64::MAX)
         };
         let oldest = now.mono_ns.saturating_sub(spent(RATE_BURST_BYTES));
         self.rate_limited_until = self.rate_limited_until.max(oldest).saturating_add(spent(size));
@@ -84,7 +85,7 @@ impl Consumer {
         if !self.flow.enabled {
             return;
         }
-        self.flow.sent += size;
+        self.flow.sent = self.flow.sent.saturating_add(size);
         if self.flow.needs_request() || self.is_at_limit() && self.wants_acks() {
             self.send_flow_request(fx);
         }
@@ -123,7 +124,7 @@ impl Consumer {
         else {
             return;
         };
-        self.flow.window = (self.flow.window * 2).min(WINDOW_MAX);
+        self.flow.window = self.flow.window.saturating_mul(2).min(WINDOW_MAX);
         self.flow.sent = self.flow.sent.saturating_sub(covered);
         self.runnable = true;
     }

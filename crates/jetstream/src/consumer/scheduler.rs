@@ -40,7 +40,9 @@ impl Consumers {
             self.dirty.push(id);
         }
         let counted = std::mem::replace(&mut consumer.counted_bytes, consumer.deltas.len());
-        self.changed_bytes += consumer.deltas.len().saturating_sub(counted);
+        self.changed_bytes = self
+            .changed_bytes
+            .saturating_add(consumer.deltas.len().saturating_sub(counted));
         if let Some(tracker) = consumer.tracker.as_mut().filter(|_| !consumer.is_remote)
             && tracker.plan(now.mono_ns)
         {
@@ -92,7 +94,9 @@ impl Consumers {
             let mut turn = Budget { messages, ..left };
             let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);
             released.extend(newly_released);
-            left.messages -= messages - turn.messages;
+            left.messages = left
+                .messages
+                .saturating_sub(messages.saturating_sub(turn.messages));
             left.bytes = turn.bytes;
             if stopped == StopReason::Budget {
                 consumer.runnable = true;

@@ -63,7 +63,7 @@ pub(crate) fn starting_point(
     let state = store.state();
     let set = filter_set(config);
     let first = state.first_seq.0.max(1);
-    let after_last = state.last_seq.0 + 1;
+    let after_last = state.last_seq.0.saturating_add(1);
     let empty = state.last_seq == Seq::ZERO;
     let mut list = LastPerSubject::default();
     let next = match config.deliver_policy {

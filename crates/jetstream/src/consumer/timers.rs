@@ -91,7 +91,7 @@ impl Consumer {
             self.queue_redelivery(sseq);
             let next_attempt = now
                 .mono_ns
-                .saturating_add(self.ack_wait_ns(self.state.count(sseq) + 1));
+                .saturating_add(self.ack_wait_ns(self.state.count(sseq).saturating_add(1)));
             if let Some(pending) = self.state.pending.get_mut(sseq) {
                 pending.due_ns = next_attempt;
                 next = next.min(next_attempt);

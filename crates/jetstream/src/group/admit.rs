@@ -174,7 +174,10 @@ impl StreamGroup {
     #[doc(hidden)]
     #[must_use]
     pub fn is_independent(&self, config: &ConsumerConfig, limits: &Limits, in_flight: &[String]) -> bool {
-        let (stream, count) = (self.stream.config(), self.consumers.len() + in_flight.len());
+        let (stream, count) = (
+            self.stream.config(),
+            self.consumers.len().saturating_add(in_flight.len()),
+        );
         let may_reach = |max| usize::try_from(max).is_ok_and(|max| (1..=count).contains(&max));
         // The final name of a mirror's or source's consumer is not known yet.
         let may_share_name = config.direct

@@ -152,7 +152,7 @@ impl StreamGroup {
             .messages
             .iter()
             .filter_map(covering_rollup)
-            .for_each(|at| removed_counts[at] += 1);
+            .for_each(|at| removed_counts[at] = removed_counts[at].saturating_add(1));
         for one in &removed.messages {
             let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1);
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);

@@ -29,7 +29,7 @@ const TS_NS_MAX: i64 = 1 << 62;
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
 /// more.
 pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) -> Option<Seq> {
-    let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0);
+    let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0_usize);
     let mut is_full = false;
     snapshot.scan(from, &mut |seq, found| {
         from = seq.next();
@@ -37,9 +37,9 @@ pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) ->
             let record = passing.record();
             let place = (record.ts_ns(), seq.0);
             packer.add(record.subject(), place, record.headers(), record.payload());
-            bytes += record.stride();
+            bytes = bytes.saturating_add(record.stride());
         }
-        left -= 1;
+        left = left.saturating_sub(1);
         is_full = left == 0 || bytes >= PACK_BYTES_MAX;
         if is_full {
             ControlFlow::Break(())

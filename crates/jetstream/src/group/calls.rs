@@ -144,7 +144,7 @@ impl StreamGroup {
                         store.remove(Seq(seq), false, &mut natterjack_store::IgnoreRemoved);
                     }
                     push_range(&mut self.remove, seq);
-                    self.removals += 1;
+                    self.removals = self.removals.saturating_add(1);
                 }
             }
         }
@@ -163,7 +163,7 @@ impl StreamGroup {
         }
         // Backpressure: each delivery adds a change. The commit that unblocks these changes triggers another run.
         let group_bytes = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
-        if self.consumers.changed_bytes() + group_bytes > UNLOGGED_BYTES_MAX {
+        if self.consumers.changed_bytes().saturating_add(group_bytes) > UNLOGGED_BYTES_MAX {
             return false;
         }
         self.consumers.has_replicas = self.stream.config.num_replicas > 1;
@@ -434,7 +434,7 @@ impl StreamGroup {
     pub fn check_reset(&self, id: u32, seq: u64) -> Result<u64, ApiError> {
         let consumer = self.consumers.get(id).ok_or(errors::CONSUMER_NOT_FOUND)?;
         if seq == 0 {
-            return Ok(consumer.state.floor.stream + 1);
+            return Ok(consumer.state.floor.stream.saturating_add(1));
         }
         let config = &consumer.config;
         match config.deliver_policy {

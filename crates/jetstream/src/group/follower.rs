@@ -145,7 +145,7 @@ impl FollowerConsumers {
 /// Picks a random number for the first report, so that reports from before a restart do not match the expected number.
 fn first_number(last_report: u64, fx: &mut dyn Effects) -> u64 {
     let n = fx.random() >> 1;
-    n + u64::from(n == last_report)
+    n.saturating_add(u64::from(n == last_report))
 }
 
 impl StreamGroup {

@@ -48,15 +48,25 @@ impl StreamGroup {
     pub fn unapplied_bytes(&self) -> usize {
         let in_flight = self.in_flight.iter().map(|(_, body, waiters)| (body, waiters));
         let closed = self.closed.iter().map(|(body, waiters)| (body, waiters));
-        let acks = |waiters: &Waiters| waiters.replies.len() + size_of_val(waiters.acks.as_slice());
+        let acks = |waiters: &Waiters| {
+            waiters
+                .replies
+                .len()
+                .saturating_add(size_of_val(waiters.acks.as_slice()))
+        };
         let size = |(body, waiters): (&EntryBody, &Waiters)| {
             let content = match body {
                 EntryBody::Messages(batch) => batch.body.len(),
                 EntryBody::Command(bytes) => bytes.len(),
             };
-            ENTRY_OVERHEAD_BYTES + content + acks(waiters)
+            ENTRY_OVERHEAD_BYTES
+                .saturating_add(content)
+                .saturating_add(acks(waiters))
         };
-        self.batch.bytes() + acks(&self.open_waiters) + in_flight.chain(closed).map(size).sum::<usize>()
+        self.batch
+            .bytes()
+            .saturating_add(acks(&self.open_waiters))
+            .saturating_add(in_flight.chain(closed).map(size).sum::<usize>())
     }
 
     /// Bytes of the messages that are proposed and not applied.
@@ -76,9 +86,16 @@ impl StreamGroup {
     pub fn unlogged_bytes(&self) -> usize {
         let served = self.replica.as_ref().map_or(0, |r| r.served.unconfirmed());
         let (changes, ack_replies) = self.replica.as_ref().map_or((0, 0), |r| r.groups.unlogged());
-        self.consumers.changed_bytes()
-            + changes
-            + (self.ack_replies.len() + served + ack_replies) * ACK_REPLY_BYTES
+        self.consumers
+            .changed_bytes()
+            .saturating_add(changes)
+            .saturating_add(
+                self.ack_replies
+                    .len()
+                    .saturating_add(served)
+                    .saturating_add(ack_replies)
+                    .saturating_mul(ACK_REPLY_BYTES),
+            )
     }
 
     /// Counts unacknowledged publishes: those of the next entry (`None` if it must not wait), and those in flight.
@@ -344,6 +361,6 @@ impl StreamGroup {
         let EntryBody::Messages(batch) = body else {
             return false;
         };
-        self.stream.republish.is_none() && self.stream.has_room(2 * batch.body.len() as u64)
+        self.stream.republish.is_none() && self.stream.has_room((batch.body.len() as u64).saturating_mul(2))
     }
 }

@@ -209,7 +209,7 @@ impl StreamGroup {
             .store
             .set_limits(limits, &mut natterjack_store::IgnoreRemoved);
         if first_seq > 1 && stream.store.state().last_seq == Seq::ZERO {
-            stream.store.skip_to(Seq(first_seq - 1), 0);
+            stream.store.skip_to(Seq(first_seq.saturating_sub(1)), 0);
             stream.reset_overlay();
         }
     }

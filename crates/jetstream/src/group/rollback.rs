@@ -114,7 +114,7 @@ impl StreamGroup {
         let sizes = self
             .retry_changes
             .iter()
-            .map(|item| size_of_val(item) + item.1.len());
+            .map(|item| size_of_val(item).saturating_add(item.1.len()));
         if self.replica.is_none() && sizes.sum::<usize>() > RETRY_BYTES_MAX {
             self.retry_changes.clear();
         }

@@ -65,7 +65,7 @@ impl StreamGroup {
     /// If `config` has interest retention, first proposes the consumers that are not in the log yet.
     pub(super) fn begin_config_change(&mut self, config: &StreamConfig) {
         if config.retention == Retention::Interest {
-            self.interest_proposals += 1;
+            self.interest_proposals = self.interest_proposals.saturating_add(1);
             for id in self.consumers.memory_consumers() {
                 self.log_consumer(id);
             }

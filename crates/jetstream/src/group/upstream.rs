@@ -85,7 +85,7 @@ impl StreamGroup {
             }
         }
         self.stream.upstreams.push(upstream);
-        let last = self.stream.upstreams.len() - 1;
+        let last = self.stream.upstreams.len().saturating_sub(1);
         self.stream.upstreams.swap(n, last);
     }
 
@@ -230,12 +230,12 @@ impl StreamGroup {
             ..Page::default()
         };
         let last = self.stream.store.state().last_seq;
-        let mut bytes = 0;
+        let mut bytes = 0_usize;
         let mut is_full = false;
         self.stream.store.scan(&request.filters, from, &mut |passing| {
             let message = passing.message();
             from = message.seq().next();
-            bytes += message.body().len();
+            bytes = bytes.saturating_add(message.body().len());
             page.messages.push(message);
             is_full = page.messages.len() >= PAGE_MESSAGES_MAX || bytes >= PAGE_BYTES_MAX;
             if is_full {

@@ -273,9 +273,13 @@ impl Registry {
         for assigned in self.streams.values() {
             for member in &assigned.members {
                 let load = loads.entry(*member).or_default();
-                load.streams += 1;
-                load.replicated += usize::from(assigned.members.len() > 1);
-                load.leads += usize::from(assigned.preferred == *member);
+                load.streams = load.streams.saturating_add(1);
+                load.replicated = load
+                    .replicated
+                    .saturating_add(usize::from(assigned.members.len() > 1));
+                load.leads = load
+                    .leads
+                    .saturating_add(usize::from(assigned.preferred == *member));
             }
         }
         loads

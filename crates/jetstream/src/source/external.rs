@@ -354,7 +354,7 @@ impl RemoteSource {
     ) -> SourceEvent {
         if self
             .last_consumer_seq
-            .is_some_and(|last| ack.consumer_seq != last + 1)
+            .is_some_and(|last| ack.consumer_seq != last.saturating_add(1))
         {
             return SourceEvent::Lost;
         }

@@ -28,7 +28,7 @@ impl Start {
     /// The start after sequence `seq` of the origin, or the configured one if that is 0.
     pub(super) const fn after(seq: u64, source: &StreamSource) -> Self {
         match source.opt_start_time {
-            _ if seq > 0 => Self::Seq(seq + 1),
+            _ if seq > 0 => Self::Seq(seq.saturating_add(1)),
             _ if source.opt_start_seq > 0 => Self::Seq(source.opt_start_seq),
             Some(time) => Self::Time(time.0),
             None => Self::Seq(1),
@@ -162,7 +162,7 @@ impl Upstream {
             return Next::Wait(RETRY_DELAY_MAX_NS);
         }
         if self.retry_at > now.mono_ns {
-            return Next::Wait(self.retry_at - now.mono_ns);
+            return Next::Wait(self.retry_at.saturating_sub(now.mono_ns));
         }
         Next::Read(Box::new(PageRequest {
             source: self.config.clone(),
@@ -207,7 +207,7 @@ impl Upstream {
         self.last_seen_ns = Some(now.mono_ns);
         self.error = None;
         self.failures = 0;
-        self.lag = page.pending + page.messages.len() as u64;
+        self.lag = page.pending.saturating_add(page.messages.len() as u64);
         let follows =
             self.is_mirror || self.position.identity == page.identity || self.position.identity.is_empty();
         if !follows {

@@ -186,7 +186,7 @@ impl Stream {
 
     /// Checks the limits on a message's size.
     pub(crate) fn check_size(&self, message: &Incoming<'_>) -> Result<(), ApiError> {
-        let size = message.headers.len() + message.payload.len();
+        let size = message.headers.len().saturating_add(message.payload.len());
         if let Ok(max) = usize::try_from(self.config.max_msg_size)
             && size > max
         {
@@ -241,7 +241,7 @@ impl Stream {
         let per_subject = u64::try_from(self.config.max_msgs_per_subject)
             .ok()
             .filter(|n| *n > 0);
-        let at_limit = per_subject.is_some_and(|max| stored + in_flight >= max);
+        let at_limit = per_subject.is_some_and(|max| stored.saturating_add(in_flight) >= max);
         // A rollup never exceeds the limit of its subject.
         let rolls_up = record_flags & (flags::ROLLUP_SUBJECT | flags::ROLLUP_ALL) != 0;
         let full = at_limit && self.config.discard_new_per_subject && !rolls_up;
@@ -253,7 +253,7 @@ impl Stream {
         // addition.
         let replaces = at_limit && !batched;
         if let Some(max) = max_msgs
-            && state.msgs + overlay.msgs >= max
+            && state.msgs.saturating_add(overlay.msgs) >= max
             && !replaces
         {
             return fail("maximum messages exceeded");
@@ -270,7 +270,7 @@ impl Stream {
             } else {
                 0
             };
-            if state.bytes + overlay.bytes + size > max + freed {
+            if state.bytes.saturating_add(overlay.bytes).saturating_add(size) > max.saturating_add(freed) {
                 return fail("maximum bytes exceeded");
             }
         }

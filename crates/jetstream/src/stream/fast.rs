@@ -111,9 +111,13 @@ impl FastBatch {
             return false;
         }
         // Advance by whole intervals, even if messages are missing or were rejected.
-        self.acked = self.last - (self.last - self.ack_at) % self.ack_interval;
+        let excess = self
+            .last
+            .saturating_sub(self.ack_at)
+            .checked_rem(self.ack_interval);
+        self.acked = self.last.saturating_sub(excess.unwrap_or(0));
         self.ack_interval = self.ack_interval.saturating_mul(2).min(self.max_ack_interval);
-        self.ack_at = self.acked + self.ack_interval;
+        self.ack_at = self.acked.saturating_add(self.ack_interval);
         true
     }
 }
@@ -217,7 +221,7 @@ impl FastBatches {
             // A ping about an earlier message ignores later ones.
             Op::Ping if position.seq <= flow.last => return Step::ReportProgress,
             Op::Ping => (flow.last, position.seq),
-            _ => (flow.last + 1, position.seq),
+            _ => (flow.last.saturating_add(1), position.seq),
         };
         if expected == got {
             return Step::Next;
@@ -226,11 +230,11 @@ impl FastBatches {
         let ends = flow.gap_fails || got < expected;
         let shift = u64::from(position.op == Op::Ping);
         if !ends {
-            flow.last = got - 1 + shift;
+            flow.last = got.saturating_sub(1).saturating_add(shift);
         }
         Step::Gap {
-            expected: expected + shift,
-            got: got + shift,
+            expected: expected.saturating_add(shift),
+            got: got.saturating_add(shift),
             ends,
         }
     }

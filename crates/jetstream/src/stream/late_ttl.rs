@@ -28,7 +28,9 @@ impl LateTtls {
         }
         let ttl = value(record.headers(), headers::TTL).and_then(parse_ttl);
         if let Some(seconds) = ttl.filter(|ttl| *ttl > 0 && *ttl != TTL_NEVER) {
-            let at_ns = record.ts_ns().saturating_add(i64::from(seconds) * 1_000_000_000);
+            let at_ns = record
+                .ts_ns()
+                .saturating_add(i64::from(seconds).saturating_mul(1_000_000_000));
             self.expiries.insert((at_ns, record.seq()));
             self.last = self.last.max(record.seq());
         }

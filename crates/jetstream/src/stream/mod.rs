@@ -3,10 +3,16 @@
 mod atomic;
 mod check;
 pub mod config;
+#[expect(clippy::arithmetic_side_effects, reason = "single decimal digits")]
 mod counter;
 mod dedup;
 pub(crate) mod fast;
+#[expect(clippy::arithmetic_side_effects, reason = "offsets within a slice")]
 mod header_block;
+#[expect(
+    clippy::arithmetic_side_effects,
+    reason = "counts and offsets of what is in memory"
+)]
 mod id_ring;
 mod late_ttl;
 mod marker;
@@ -225,7 +231,8 @@ impl Stream {
 
     /// Updates the storage usage, including messages in flight.
     pub(crate) fn update_usage(&mut self) {
-        self.charge.set(self.store.state().bytes + self.overlay.bytes);
+        self.charge
+            .set(self.store.state().bytes.saturating_add(self.overlay.bytes));
     }
 
     /// Whether the limits allow `more` bytes.

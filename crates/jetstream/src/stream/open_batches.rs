@@ -29,7 +29,11 @@ impl BufferedMessage {
     }
 
     fn bytes(&self) -> usize {
-        self.subject.len() + self.headers.len() + self.payload.len() + 96
+        self.subject
+            .len()
+            .saturating_add(self.headers.len())
+            .saturating_add(self.payload.len())
+            .saturating_add(96)
     }
 
     pub(crate) fn as_incoming(&self) -> Incoming<'_> {
@@ -205,7 +209,7 @@ impl AtomicBatches {
         let Some(open) = self.open.get_mut(id) else {
             return BatchOutcome::Refused(errors::ATOMIC_PUBLISH_INCOMPLETE_BATCH, None);
         };
-        if seq != open.messages.len() as u64 + 1 {
+        if seq != (open.messages.len() as u64).saturating_add(1) {
             return BatchOutcome::Refused(
                 errors::ATOMIC_PUBLISH_INCOMPLETE_BATCH,
                 Some(AbandonReason::Incomplete),
@@ -234,10 +238,10 @@ impl AtomicBatches {
                 Some(AbandonReason::Large),
             );
         }
-        open.bytes += bytes;
+        open.bytes = open.bytes.saturating_add(bytes);
         open.touched_ns = now.mono_ns;
         open.messages.push(message);
-        self.bytes += bytes;
+        self.bytes = self.bytes.saturating_add(bytes);
         if commit != Some(Commit::With) {
             return BatchOutcome::Buffered;
         }

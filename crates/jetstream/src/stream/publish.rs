@@ -273,8 +273,8 @@ impl Stream {
 
     pub(crate) fn add_in_flight(&mut self, subject: &[u8], headers: usize, payload: usize, seq: Seq) {
         let size = accounted(self.storage(), subject.len(), headers, payload);
-        self.overlay.msgs += 1;
-        self.overlay.bytes += size;
+        self.overlay.msgs = self.overlay.msgs.saturating_add(1);
+        self.overlay.bytes = self.overlay.bytes.saturating_add(size);
         self.charge.add(size);
         let in_flight = |count| InFlight {
             last_seq: seq,
@@ -282,7 +282,7 @@ impl Stream {
             is_schedule: false,
         };
         match self.overlay.subjects.get_mut(subject) {
-            Some(entry) => *entry = in_flight(entry.count + 1),
+            Some(entry) => *entry = in_flight(entry.count.saturating_add(1)),
             None => {
                 self.overlay.subjects.insert(subject.into(), in_flight(1));
             }

@@ -23,7 +23,7 @@ impl Stream {
             _ => return,
         };
         let headers_only = self.config.republish.as_ref().is_some_and(|r| r.headers_only);
-        let mut block = Vec::with_capacity(record.headers().len() + 192);
+        let mut block = Vec::with_capacity(record.headers().len().saturating_add(192));
         open_headers(&mut block, record.headers());
         push_header(&mut block, headers::STREAM, self.config.name.as_bytes());
         push_header(&mut block, headers::SUBJECT, record.subject());

@@ -37,7 +37,7 @@ impl Stream {
         let sources = self.config.sources.iter().map(|origin| (origin, false));
         let mut all = Vec::new();
         for (origin, is_mirror) in mirror.chain(sources) {
-            natterjack_subject::effort::spend(1 + before.len());
+            natterjack_subject::effort::spend(before.len().saturating_add(1));
             let same = |u: &Upstream| u.config == *origin && u.is_mirror == is_mirror;
             let upstream = match before.iter().position(same) {
                 Some(at) => before.swap_remove(at),
@@ -127,7 +127,7 @@ impl Stream {
         if let Err(error) = check_sequence(seq) {
             return CopyResult::Blocked(error);
         }
-        let gap = seq.0 - last.0 - 1;
+        let gap = seq.0.saturating_sub(last.0).saturating_sub(1);
         if gap > GAP_RECORDS_MAX || (gap > 0 && last == Seq::ZERO) {
             return CopyResult::Gap(seq.previous());
         }
@@ -156,7 +156,7 @@ impl Stream {
             ..NewRecord::default()
         };
         for n in 1..=gap {
-            batch.push(&hole(Seq(last.0 + n)));
+            batch.push(&hole(Seq(last.0.saturating_add(n))));
         }
         if !is_wanted {
             batch.push(&hole(seq));
@@ -282,7 +282,7 @@ fn source_block(upstream: &Upstream, message: &Message) -> Vec<u8> {
         name == headers::STREAM_SOURCE.as_bytes() || is_publish_only_header(name)
     });
     let origin = upstream.source_header(message.seq().0, message.subject());
-    let mut block = Vec::with_capacity(kept.len() + origin.len() + 32);
+    let mut block = Vec::with_capacity(kept.len().saturating_add(origin.len()).saturating_add(32));
     open_headers(&mut block, &kept);
     push_header(&mut block, headers::STREAM_SOURCE, origin.as_bytes());
     block.extend_from_slice(b"\r\n");

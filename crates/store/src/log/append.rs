@@ -33,9 +33,14 @@ impl StreamLog {
             if record.seq() != self.last().next() {
                 continue;
             }
-            self.push(record, batch.body.slice(at..at + record.stride()), removed);
+            self.push(
+                record,
+                batch.body.slice(at..at.saturating_add(record.stride())),
+                removed,
+            );
         }
-        let is_all = follows && self.last().next().0 - batch.base_seq.0 == u64::from(batch.count);
+        let is_all =
+            follows && self.last().next().0.saturating_sub(batch.base_seq.0) == u64::from(batch.count);
         if is_all && self.storage == Storage::File && !self.compress {
             self.intact_batches.push(batch, &self.tail);
         }
@@ -68,10 +73,10 @@ impl StreamLog {
             self.state.first_seq = seq;
             self.state.first_ts_ns = record.ts_ns();
         }
-        self.state.msgs += 1;
-        self.state.bytes += accounted;
+        self.state.msgs = self.state.msgs.saturating_add(1);
+        self.state.bytes = self.state.bytes.saturating_add(accounted);
         self.undrained.add(bytes.len() as u64);
-        self.bytes_since_checkpoint += bytes.len() as u64;
+        self.bytes_since_checkpoint = self.bytes_since_checkpoint.saturating_add(bytes.len() as u64);
         let before = self.add_to_subject(record.subject(), seq);
         self.tail.push_back(Some(bytes));
         self.track_ttl(seq, record);
@@ -79,7 +84,12 @@ impl StreamLog {
             && let Some(before) = before
             && before.count >= max
         {
-            self.trim_subject(record.subject(), before.last, before.count + 1 - max, removed);
+            self.trim_subject(
+                record.subject(),
+                before.last,
+                before.count.saturating_add(1).saturating_sub(max),
+                removed,
+            );
         }
         self.enforce_limits(removed);
     }
@@ -157,7 +167,8 @@ impl StreamLog {
         };
         let (mut found, mut from) = (Vec::new(), state.first_bound);
         while (found.len() as u64) < wanted {
-            let is_last_left = !found.is_empty() && found.len() as u64 + 1 == wanted && !state.last_stale;
+            let is_last_left =
+                !found.is_empty() && (found.len() as u64).saturating_add(1) == wanted && !state.last_stale;
             let next = if is_last_left {
                 Some(state.last)
             } else {
@@ -195,7 +206,7 @@ impl StreamLog {
             let mut over: Vec<(Vec<u8>, u64)> = Vec::new();
             self.each_subject(&Filter::all(), &mut |text, state| {
                 if state.count > max {
-                    over.push((text.to_vec(), state.count - max));
+                    over.push((text.to_vec(), state.count.saturating_sub(max)));
                 }
                 std::ops::ControlFlow::Continue(())
             });

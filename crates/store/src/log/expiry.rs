@@ -30,7 +30,7 @@ impl StreamLog {
     /// Loads the TTLs of the messages in `pages`; messages in other pages have none.
     pub(super) fn load_ttls(&mut self, pages: &[u64]) {
         for page in pages {
-            let end = Seq((page + 1).saturating_mul(PAGE));
+            let end = Seq(page.saturating_add(1).saturating_mul(PAGE));
             let mut from = Seq(page.saturating_mul(PAGE));
             while let Some(seq) = self.next_live(from).filter(|seq| *seq < end) {
                 if let Ok(message) = self.read(seq) {

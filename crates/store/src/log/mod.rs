@@ -5,18 +5,23 @@
 //! segments cover everything before. Records that are being written to a segment are read from the tail until the write
 //! is done, and the [`ReadCache`] may keep them for longer.
 
+#[warn(clippy::arithmetic_side_effects)]
 mod append;
 mod checkpoint;
 mod drain;
+#[warn(clippy::arithmetic_side_effects)]
 mod expiry;
 mod open;
+#[warn(clippy::arithmetic_side_effects)]
 mod purge;
 mod read;
+#[warn(clippy::arithmetic_side_effects)]
 mod remove;
 mod snapshot;
 mod subjects;
 #[cfg(test)]
 mod tests;
+#[warn(clippy::arithmetic_side_effects)]
 mod truncate;
 mod upkeep;
 

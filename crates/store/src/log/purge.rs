@@ -37,7 +37,7 @@ impl StreamLog {
                 break;
             }
         }
-        before - self.state.msgs
+        before.saturating_sub(self.state.msgs)
     }
 
     /// Removes all messages at once, for callers that need no notification per message.
@@ -88,14 +88,14 @@ impl StreamLog {
             };
             from = from.max(state.first_bound);
         }
-        let mut count = 0;
+        let mut count = 0_u64;
         while let Some(message) = self.find_next(&set, from) {
             if message.seq() >= end || (keep > 0 && left <= keep) {
                 break;
             }
             from = message.seq().next();
             if self.apply_remove(message.seq(), false, removed) {
-                count += 1;
+                count = count.saturating_add(1);
                 left = left.saturating_sub(1);
             }
             // A literal subject may run out of messages long before the end of the stream.

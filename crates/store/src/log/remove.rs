@@ -46,7 +46,7 @@ impl StreamLog {
         if erase && self.storage == Storage::File {
             self.jobs.scrub.push(seq);
         }
-        self.state.msgs -= 1;
+        self.state.msgs = self.state.msgs.saturating_sub(1);
         self.state.bytes = self.state.bytes.saturating_sub(details.accounted);
         self.lost.get_mut().remove(&seq);
         if details.subject.is_empty() && !seeded::has("damage-uncounted") {
@@ -80,7 +80,7 @@ impl StreamLog {
             if let Some(slot) = segment.slot(seq) {
                 segment.deleted.insert(slot);
                 segment.live_bytes = segment.live_bytes.saturating_sub(bytes.len() as u64);
-                let at = segment.offset(slot).unwrap_or(0) as u64 + 8;
+                let at = (segment.offset(slot).unwrap_or(0) as u64).saturating_add(8);
                 let id = segment.id();
                 if erase && self.storage == Storage::File {
                     let len = bytes.len().saturating_sub(8) as u64;
@@ -156,7 +156,7 @@ impl StreamLog {
         };
         let erase = Erase {
             segment: segment.id(),
-            at: at as u64 + 8,
+            at: (at as u64).saturating_add(8),
             len: message.view().stride().saturating_sub(8) as u64,
         };
         if self.storage == Storage::File {

@@ -26,7 +26,7 @@ impl StreamLog {
         if last == self.last() {
             return self.mark_dirty();
         }
-        if last.0 - self.last().0 > GAP_MAX {
+        if last.0.saturating_sub(self.last().0) > GAP_MAX {
             self.detach_tail();
         }
         if self.tail.is_empty() {
@@ -70,7 +70,10 @@ impl StreamLog {
     pub(super) fn apply_truncate(&mut self, last: Seq) {
         // Count it even if nothing is removed: a copy from another server starts here, and changes messages without a
         // log entry.
-        self.jobs.truncations += usize::from(self.member.is_some());
+        self.jobs.truncations = self
+            .jobs
+            .truncations
+            .saturating_add(usize::from(self.member.is_some()));
         if last >= self.last() {
             return;
         }
@@ -89,7 +92,8 @@ impl StreamLog {
             self.detach_tail();
         }
         self.tail.truncate(keep);
-        self.intact_batches.truncate(Seq(self.tail_base.0 + keep as u64));
+        self.intact_batches
+            .truncate(Seq(self.tail_base.0.saturating_add(keep as u64)));
         self.state.last_seq = last;
         self.truncate_segments(last);
         if self.segments.back().is_some_and(|s| s.source.is_some()) {
@@ -119,9 +123,9 @@ impl StreamLog {
 
     /// Recounts bytes and subjects, because damaged messages were removed.
     fn recount(&mut self) {
-        let (all, mut from, mut bytes) = (FilterSet::all(), self.state.first_seq, 0);
+        let (all, mut from, mut bytes) = (FilterSet::all(), self.state.first_seq, 0_u64);
         while let Some(message) = self.find_next(&all, from) {
-            bytes += self.accounted(message.view());
+            bytes = bytes.saturating_add(self.accounted(message.view()));
             from = message.seq().next();
         }
         self.state.bytes = bytes;
@@ -142,7 +146,7 @@ impl StreamLog {
             if let Some(segment) = self.segments.pop_back().filter(|_| self.storage == Storage::File) {
                 // The next segment may have the same base. Its name must differ from those of files scheduled for
                 // removal, and of an interrupted rewrite.
-                self.generation = self.generation.max(segment.generation + 2);
+                self.generation = self.generation.max(segment.generation.saturating_add(2));
                 self.jobs.garbage.extend(segment.paths(&self.dir));
             }
         }

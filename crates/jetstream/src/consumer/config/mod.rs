@@ -153,7 +153,11 @@ fn check_backoff(config: &ConsumerConfig) -> Result<(), ApiError> {
 }
 
 fn check_metadata(config: &ConsumerConfig) -> Result<(), ApiError> {
-    let bytes: usize = config.metadata.iter().map(|(k, v)| k.len() + v.len()).sum();
+    let bytes: usize = config
+        .metadata
+        .iter()
+        .map(|(k, v)| k.len().saturating_add(v.len()))
+        .sum();
     reject_if(
         bytes > METADATA_BYTES_MAX,
         errors::consumer_metadata_length("128KB"),

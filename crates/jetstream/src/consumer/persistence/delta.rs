@@ -54,7 +54,7 @@ fn take(bytes: &mut &[u8]) -> Option<u64> {
         if first & 0x80 == 0 {
             return Some(n);
         }
-        shift += 7;
+        shift = shift.saturating_add(7);
     }
 }
 

@@ -55,7 +55,9 @@ fn to_file(state: &State, config: &ConsumerConfig, now: Now) -> ConsumerState {
         ack_floor: state.floor.into(),
         delivered: state.delivered().into(),
         pending: state.pending.iter().map(|p| (p.sseq, delivery(p))).collect(),
-        redelivered: redelivered.map(|(seq, count)| (*seq, count - 1)).collect(),
+        redelivered: redelivered
+            .map(|(seq, count)| (*seq, count.saturating_sub(1)))
+            .collect(),
     }
 }
 

@@ -4,5 +4,9 @@ pub(super) mod checkpoint;
 pub(super) mod delta;
 mod held;
 pub(super) mod import_export;
+#[expect(
+    clippy::arithmetic_side_effects,
+    reason = "counts and offsets of what is in memory"
+)]
 mod pending;
 pub(super) mod state;

@@ -121,9 +121,9 @@ impl State {
     }
 
     fn deliver(&mut self, policy: AckPolicy, sseq: u64, cseq: u64, count: u64) {
-        self.next_cseq = self.next_cseq.max(cseq + 1);
+        self.next_cseq = self.next_cseq.max(cseq.saturating_add(1));
         if sseq >= self.next_sseq {
-            self.next_sseq = sseq + 1;
+            self.next_sseq = sseq.saturating_add(1);
         }
         if count > 1 {
             self.redelivered.insert(sseq, count);
@@ -162,7 +162,7 @@ impl State {
             self.floor = self.delivered();
             return;
         }
-        if acked.consumer != self.floor.consumer + 1 {
+        if acked.consumer != self.floor.consumer.saturating_add(1) {
             return;
         }
         let first = self.pending.first().copied();
@@ -174,7 +174,7 @@ impl State {
         if let Some(first) = first {
             self.floor = SequencePair {
                 consumer: first.cseq.saturating_sub(1),
-                stream: first.sseq - 1,
+                stream: first.sseq.saturating_sub(1),
             };
         }
     }
@@ -184,7 +184,7 @@ impl State {
             let first = first.sseq;
             self.pending.remove(first);
         }
-        self.redelivered = self.redelivered.split_off(&(sseq + 1));
+        self.redelivered = self.redelivered.split_off(&sseq.saturating_add(1));
         self.floor = SequencePair {
             consumer: cseq.max(self.floor.consumer),
             stream: sseq.max(self.floor.stream),

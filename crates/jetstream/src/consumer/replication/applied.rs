@@ -71,7 +71,7 @@ impl AppliedConsumers {
 
     /// Number of consumers that the API lists.
     pub(crate) fn listed_count(&self) -> usize {
-        self.consumers.len() - self.hidden
+        self.consumers.len().saturating_sub(self.hidden)
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
@@ -126,9 +126,9 @@ impl AppliedConsumers {
             }
             Command::ConsumerUpdate { id, config } => {
                 if let Some(consumer) = self.consumers.get_mut(id) {
-                    self.hidden -= usize::from(consumer.config.direct);
+                    self.hidden = self.hidden.saturating_sub(usize::from(consumer.config.direct));
                     consumer.config.clone_from(config);
-                    self.hidden += usize::from(consumer.config.direct);
+                    self.hidden = self.hidden.saturating_add(usize::from(consumer.config.direct));
                 }
             }
             Command::ConsumerDelete { id } => {
@@ -137,7 +137,9 @@ impl AppliedConsumers {
                 self.groups.has_changed |= deleted
                     .as_ref()
                     .is_some_and(|deleted| deleted.config.num_replicas > 1);
-                self.hidden -= usize::from(deleted.is_some_and(|deleted| deleted.config.direct));
+                self.hidden = self
+                    .hidden
+                    .saturating_sub(usize::from(deleted.is_some_and(|deleted| deleted.config.direct)));
                 self.delegated.remove(id);
                 self.end_group(*id);
             }
@@ -175,9 +177,11 @@ impl AppliedConsumers {
             replay_end,
             activity: Activity::default(),
         };
-        self.hidden += usize::from(consumer.config.direct);
+        self.hidden = self.hidden.saturating_add(usize::from(consumer.config.direct));
         let before = self.consumers.insert(created.id, consumer);
-        self.hidden -= usize::from(before.is_some_and(|before| before.config.direct));
+        self.hidden = self
+            .hidden
+            .saturating_sub(usize::from(before.is_some_and(|before| before.config.direct)));
     }
 
     /// Applies encoded changes to a consumer. Returns whether its owner changed.

@@ -46,7 +46,7 @@ impl Owner {
     pub(crate) const fn next_epoch(self) -> Change<'static> {
         Change::Handover {
             server: self.server,
-            epoch: self.epoch + 1,
+            epoch: self.epoch.saturating_add(1),
         }
     }
 
@@ -119,7 +119,7 @@ impl Consumers {
             return;
         };
         consumer.end_all(LEADERSHIP_CHANGE, true, fx);
-        let epoch = consumer.state.owner.epoch + 1;
+        let epoch = consumer.state.owner.epoch.saturating_add(1);
         consumer.change(Change::Handover { server, epoch });
         consumer.urgent = true;
         consumer.is_remote = true;

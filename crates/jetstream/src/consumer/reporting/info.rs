@@ -58,7 +58,7 @@ impl Consumer {
                 i64::try_from(self.state.redelivered.len()).unwrap_or(i64::MAX)
             },
             num_waiting: i64::try_from(waiting).unwrap_or(i64::MAX),
-            num_pending: self.num_pending - held,
+            num_pending: self.num_pending.saturating_sub(held),
             cluster: None,
             push_bound: self.is_push() && self.active,
             paused: remaining > 0,

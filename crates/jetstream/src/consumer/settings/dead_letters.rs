@@ -129,7 +129,7 @@ impl Consumers {
         };
         let is_stored = tracker.letters.on_reply(sseq, reply, now.mono_ns);
         if is_stored {
-            tracker.letters.stored += 1;
+            tracker.letters.stored = tracker.letters.stored.saturating_add(1);
             consumer.finish_dead_letter(now, Change::Ack { sseq });
         }
         self.reschedule(id, now);

@@ -48,7 +48,7 @@ impl Consumer {
 
     /// Locks the key of a message that is about to be recorded as delivered.
     pub(crate) fn lock_key(&mut self, message: &Message) {
-        self.add_waiting(-i64::from(self.state.is_skipped(message.seq().0)));
+        self.add_waiting(i64::from(self.state.is_skipped(message.seq().0)).saturating_neg());
         if let Some(lanes) = self.lanes() {
             lanes.lock(message);
         }
@@ -212,12 +212,16 @@ impl Consumer {
     fn pass_tails(&mut self, now: Now, store: &dyn MsgStore) -> Option<Message> {
         let from = self.scan_start();
         let lanes = self.tracker.as_mut()?.lanes.as_mut()?;
-        let (mut found, mut passed, mut after_passed, mut end) = (None, 0, 0, u64::MAX);
+        let (mut found, mut passed, mut after_passed, mut end) = (None, 0_i64, 0, u64::MAX);
         store.scan(&self.filters, Seq(from), &mut |message| {
             let record = message.record();
             let is_covered = lanes.has_tail(record.subject());
             if is_covered && lanes.steps > 0 {
-                (lanes.steps, passed, after_passed) = (lanes.steps - 1, passed + 1, record.seq().0 + 1);
+                (lanes.steps, passed, after_passed) = (
+                    lanes.steps.saturating_sub(1),
+                    passed.saturating_add(1),
+                    record.seq().0.saturating_add(1),
+                );
                 return ControlFlow::Continue(());
             }
             (found, end) = ((!is_covered).then(|| message.message()), record.seq().0);

@@ -46,7 +46,10 @@ impl Consumer {
             .saturating_add(self.ack_wait_ns(self.state.count(sseq)));
         if may_wait && self.exempts_delayed() && pending.delayed_until == 0 && backoff_end > now.mono_ns {
             self.set_due(sseq, backoff_end);
-            self.record_delay(sseq, wall_ns(now).saturating_add(backoff_end - now.mono_ns));
+            self.record_delay(
+                sseq,
+                wall_ns(now).saturating_add(backoff_end.saturating_sub(now.mono_ns)),
+            );
         } else if self.mark_dead_if_exhausted(now, sseq, fx) {
             return true;
         } else if may_wait && self.exempts_delayed() && pending.delayed_until != 0 {
@@ -65,7 +68,11 @@ impl Consumer {
             .tracker
             .as_mut()
             .filter(|tracker| !tracker.resumed.is_empty())?;
-        let idle = self.state.pending.delayed() + self.state.dead_count();
+        let idle = self
+            .state
+            .pending
+            .delayed()
+            .saturating_add(self.state.dead_count());
         let max = usize::try_from(self.config.max_ack_pending).unwrap_or(0);
         (max == 0 || self.state.pending.len() < max.saturating_add(idle)).then_some(())?;
         let sseq = tracker.resumed.pop_first()?;
@@ -82,6 +89,8 @@ impl Consumer {
 
     /// Number of messages that are due for redelivery.
     pub(crate) fn due_count(&self) -> usize {
-        self.redeliver.len() + self.tracker.as_ref().map_or(0, |tracker| tracker.resumed.len())
+        self.redeliver
+            .len()
+            .saturating_add(self.tracker.as_ref().map_or(0, |tracker| tracker.resumed.len()))
     }
 }

@@ -299,7 +299,7 @@ impl ConsumerReplica {
         };
         self.open_due = None;
         self.in_flight = Some(std::mem::take(&mut self.open));
-        self.last_proposal_id += 1;
+        self.last_proposal_id = self.last_proposal_id.saturating_add(1);
         Some(GroupAction::Propose {
             key: self.key(consumer),
             term,
@@ -351,7 +351,8 @@ impl ConsumerReplica {
             leader: if self.serves { me } else { 0 },
             state: self.state.encode(),
         };
-        let pause = SUMMARY_INTERVAL_NS + SUMMARY_INTERVAL_PER_BYTE_NS * summary.state.len() as u64;
+        let pause = SUMMARY_INTERVAL_NS
+            .saturating_add(SUMMARY_INTERVAL_PER_BYTE_NS.saturating_mul(summary.state.len() as u64));
         self.report_at = now.mono_ns.saturating_add(pause);
         let mut report = Vec::new();
         put(&mut report, u64::from(consumer));

@@ -154,7 +154,14 @@ impl StreamGroup {
             let Some(replica) = &self.replica else { return };
             let plans = &replica.groups.plans;
             // The end of a group frees a slot and sets `may_need_groups` again.
-            if replica.consumers.groups.by_consumer.len() + plans.uncommitted.len() >= GROUPS_MAX {
+            if replica
+                .consumers
+                .groups
+                .by_consumer
+                .len()
+                .saturating_add(plans.uncommitted.len())
+                >= GROUPS_MAX
+            {
                 break;
             }
             let first = self.consumers.served_by(id).unwrap_or(replica.served.me);

@@ -152,7 +152,10 @@ impl Groups {
     pub(super) fn unlogged(&self) -> (usize, usize) {
         let open = self.due.iter().filter_map(|id| Some(&self.members.get(id)?.open));
         open.fold((0, 0), |(bytes, ack_replies), open| {
-            (bytes + open.changes.len(), ack_replies + open.ack_replies.len())
+            (
+                bytes.saturating_add(open.changes.len()),
+                ack_replies.saturating_add(open.ack_replies.len()),
+            )
         })
     }
 

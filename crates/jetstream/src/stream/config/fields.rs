@@ -27,7 +27,11 @@ pub(super) fn names(config: &StreamConfig) -> Result<(), ApiError> {
             "stream description is too long, maximum allowed is {longest}"
         )));
     }
-    let metadata: usize = config.metadata.iter().map(|(k, v)| k.len() + v.len()).sum();
+    let metadata: usize = config
+        .metadata
+        .iter()
+        .map(|(k, v)| k.len().saturating_add(v.len()))
+        .sum();
     let largest = limits::METADATA_BYTES_MAX;
     if metadata > largest {
         return Err(invalid(format_args!(

@@ -151,7 +151,7 @@ impl Owner {
     pub(crate) const fn handed_to(self, server: u64) -> Self {
         Self {
             server,
-            epoch: self.epoch + 1,
+            epoch: self.epoch.saturating_add(1),
             last_report: 0,
         }
     }

@@ -29,6 +29,8 @@ accounts {
 const MESSAGES_MAX: usize = 200_000;
 /// Filters in one request.
 const FILTERS: usize = 10_000;
+/// Subjects of a stream whose check for overlaps is quadratic.
+const WILDCARD_SUBJECTS: usize = 4_000;
 /// Subscriptions of the neighbour's connection.
 const SUBSCRIPTIONS: usize = 200_000;
 /// Streams that are busy at once.
@@ -185,7 +187,9 @@ fn overlaps(server: &Server, load: &Load) -> Result<Sample> {
     let wide = |name: &str| {
         let pair = |n| [format!("w.*.{name}{n}"), format!("w.{n}.{name}")];
         let mut config = stream_config(server, name);
-        config["subjects"] = (0..FILTERS / 2).flat_map(pair).collect();
+        config["subjects"] = (0..load.subjects.min(WILDCARD_SUBJECTS) / 2)
+            .flat_map(pair)
+            .collect();
         (name.to_owned(), config.to_string())
     };
     let configs = [wide("V"), wide("W")];

@@ -36,8 +36,6 @@ pub use clock::Now;
 pub use command::Command;
 pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
-#[doc(hidden)]
-pub use group::consumer_limits;
 pub use group::{
     Admitted, ConsumerView, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer, Outcome,
     Proposal, StreamGroup, Ticket, check_form, pack_messages,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use natterjack_broker::account::GLOBAL_ACCOUNT;
 use natterjack_broker::operator;
 use natterjack_config::options::{AccountJetStream, Options};
-use natterjack_jetstream::consumer::{self, Limits as ConsumerLimits};
+use natterjack_jetstream::consumer::Limits as ConsumerLimits;
 use natterjack_jetstream::environment::ServerLimits;
 use natterjack_jetstream::{Allowances, BatchLimits, Environment, StreamGroup};
 use natterjack_jsapi::account::Limits;
@@ -263,50 +263,16 @@ impl JsAccount {
         self.environment.store(Arc::new(environment));
     }
 
-    /// Returns the limits for a consumer with `config`. The tier depends on the consumer's replica count, not the
-    /// stream's.
+    /// Returns the limits for a consumer with `config`.
     ///
     /// # Errors
     /// nats-server's error if the account has no limits for that tier.
     pub(crate) fn consumer_limits(
         &self,
-        group: &mut StreamGroup,
+        group: &StreamGroup,
         config: &ConsumerConfig,
     ) -> Result<ConsumerLimits, ApiError> {
-        let environment = self.environment.load();
-        let (server, allowances) = (&environment.limits, &environment.allowances);
-        let stream = group.stream().config();
-        let (retention, stream_replicas, has_own_limit) = (
-            stream.retention,
-            stream.num_replicas.max(1),
-            stream.max_consumers > 0,
-        );
-        let replicas = |config: &ConsumerConfig| consumer::replicas(config, retention, stream_replicas);
-        // Mirrors and sources must also work in accounts without an R1 tier.
-        let tier_replicas = if config.direct {
-            stream_replicas
-        } else {
-            replicas(config)
-        };
-        let account = allowances.limits(tier_replicas)?;
-        let max_consumers = match account.max_consumers {
-            ..=0 if has_own_limit => 0,
-            ..=0 => server.default_max_consumers,
-            // The stream compares the limit with its consumers of all tiers, so add those of the other tiers.
-            max if allowances.has_tiers() => {
-                let consumers = group.consumers();
-                let configs = consumers.ids().filter_map(|id| consumers.config(id));
-                let others = configs.filter(|c| !c.direct && !c.sourcing && replicas(c) != tier_replicas);
-                max.saturating_add_unsigned(others.count() as u64)
-            }
-            max => max,
-        };
-        let first_positive = |a: i64, b: i64| if a > 0 { a } else { b };
-        Ok(ConsumerLimits {
-            max_ack_pending: first_positive(account.max_ack_pending, server.max_ack_pending),
-            max_request_batch: server.max_request_batch,
-            max_consumers,
-        })
+        group.consumer_limits(&self.environment.load(), config)
     }
 
     /// Checks that the account and the server can reserve storage for a stream with `config`, in addition to the

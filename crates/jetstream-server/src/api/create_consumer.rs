@@ -148,7 +148,7 @@ pub(crate) struct ParsedCreation {
 
 impl ParsedCreation {
     /// Whether the request can run concurrently with those for the consumers named in `in_flight`.
-    pub(crate) fn is_independent(&self, group: &mut StreamGroup, in_flight: &[String]) -> bool {
+    pub(crate) fn is_independent(&self, group: &StreamGroup, in_flight: &[String]) -> bool {
         let config = &self.params.config;
         let limits = self.creation.api.account.consumer_limits(group, config);
         limits.is_ok_and(|limits| group.is_independent(config, &limits, in_flight))
@@ -208,7 +208,7 @@ impl ConsumerCreation {
             let start = cx.group.adapt_source_consumer(&mut params.config, &name());
             self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }
-        let limits = self.api.account.consumer_limits(&mut cx.group, &params.config)?;
+        let limits = self.api.account.consumer_limits(&cx.group, &params.config)?;
         let applies_policies = self.check_settings(cx, &mut params.config)?;
         let mut admitted = cx
             .group

@@ -169,6 +169,20 @@ impl StreamGroup {
         Ok(Admitted::Proposed(self.prepare_consumer(named, config, now)))
     }
 
+    /// Returns the limits for a consumer with `config` in the account of `environment`.
+    ///
+    /// # Errors
+    /// nats-server's error if the account has no limits for the consumer's tier.
+    #[doc(hidden)]
+    pub fn consumer_limits(
+        &self,
+        environment: &Environment,
+        config: &ConsumerConfig,
+    ) -> Result<Limits, ApiError> {
+        let existing = self.consumers.ids().filter_map(|id| self.consumers.config(id));
+        consumer_limits(environment, self.stream.config(), config, existing)
+    }
+
     /// Whether no creation or update in flight can affect [`Self::admit_consumer`] for `config`. `in_flight` has the
     /// names of their consumers.
     #[doc(hidden)]
@@ -260,7 +274,7 @@ impl StreamGroup {
 ///
 /// # Errors
 /// nats-server's error if the account has no limits for that tier.
-pub fn consumer_limits<'a>(
+pub(crate) fn consumer_limits<'a>(
     environment: &Environment,
     stream: &StreamConfig,
     config: &ConsumerConfig,

@@ -36,8 +36,8 @@ mod unlogged;
 mod upstream;
 mod views;
 
-pub use admit::{Admitted, Form, check_form, consumer_limits};
-pub(crate) use admit::{check_consumer_count, check_work_queue_overlap};
+pub use admit::{Admitted, Form, check_form};
+pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
 pub use backup::pack_messages;
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use views::ConsumerView;

@@ -35,14 +35,14 @@ impl Creation {
     /// Starts the creation, or queues it if others are waiting or it depends on one in flight.
     pub(crate) fn enqueue(self, task: &mut StreamTask) {
         let queue = &mut task.creations;
-        if queue.waiting.is_empty() && self.may_start(&mut task.cx.group, &queue.in_flight) {
+        if queue.waiting.is_empty() && self.may_start(&task.cx.group, &queue.in_flight) {
             self.start(task);
         } else {
             queue.waiting.push_back(self);
         }
     }
 
-    fn may_start(&self, group: &mut StreamGroup, in_flight: &[String]) -> bool {
+    fn may_start(&self, group: &StreamGroup, in_flight: &[String]) -> bool {
         match self {
             _ if in_flight.is_empty() => true,
             Self::Requested(creation) => {
@@ -73,7 +73,7 @@ pub(super) struct CreationQueue {
 }
 
 impl CreationQueue {
-    fn pop_ready(&mut self, group: &mut StreamGroup) -> Option<Creation> {
+    fn pop_ready(&mut self, group: &StreamGroup) -> Option<Creation> {
         self.waiting
             .pop_front_if(|next| next.may_start(group, &self.in_flight))
     }
@@ -105,7 +105,7 @@ pub(crate) fn propose_consumer(
         .propose(&mut task.cx, command, move |task, outcome| {
             task.creations.in_flight.retain(|other| *other != name);
             respond(task, outcome, continuation);
-            while let Some(next) = task.creations.pop_ready(&mut task.cx.group) {
+            while let Some(next) = task.creations.pop_ready(&task.cx.group) {
                 next.start(task);
             }
         });

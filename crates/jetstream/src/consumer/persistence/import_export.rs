@@ -257,13 +257,6 @@ pub(crate) fn is_state_in_range(file: &ConsumerState, config: &ConsumerConfig) -
 
 /// Decodes the exact state of an archived consumer.
 fn decode_exact(mut bytes: &[u8]) -> Option<State> {
-    // Pending messages that do not ascend would take quadratic time to insert. Their count is the fifth number.
-    let (count, numbers) = bytes.as_chunks::<8>().0.get(4..)?.split_first()?;
-    let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
-    let pending = numbers.iter().step_by(2).take(count);
-    pending
-        .is_sorted_by_key(|sseq| u64::from_le_bytes(*sseq))
-        .then_some(())?;
     let mut state = State::decode(&mut bytes).filter(|state| (1..u64::MAX).contains(&state.next_sseq))?;
     decode_tail(&mut bytes, &mut state);
     state.owner = Owner::default();

@@ -70,6 +70,18 @@ pub(crate) struct Scratch {
     extra: Vec<u8>,
 }
 
+/// The size of a delivery, as it counts against rate limits and a pull's `max_bytes`.
+fn delivery_size(message: &Message, scratch: &Scratch, headers_only: bool) -> u64 {
+    let body = if headers_only {
+        // With `headers_only`, the added headers count towards the size.
+        let stored = message.headers().len().max(NO_HEADERS.len());
+        stored.saturating_add(scratch.extra.len())
+    } else {
+        message.body().len()
+    };
+    (message.subject().len().saturating_add(scratch.reply.len())).saturating_add(body) as u64
+}
+
 impl Consumer {
     /// Delivers messages until `budget` is spent. Also returns the messages that count as acknowledged once delivered
     /// (`ack_policy: none`).
@@ -332,21 +344,7 @@ impl Consumer {
             let size = message.payload().len().to_string();
             crate::stream::push_header(&mut scratch.extra, "Nats-Msg-Size", size.as_bytes());
         }
-        let body = if headers_only {
-            // With `headers_only`, the added headers count towards the size.
-            message
-                .headers()
-                .len()
-                .max(NO_HEADERS.len())
-                .saturating_add(scratch.extra.len())
-        } else {
-            message.body().len()
-        };
-        let size = message
-            .subject()
-            .len()
-            .saturating_add(scratch.reply.len())
-            .saturating_add(body) as u64;
+        let size = delivery_size(message, scratch, headers_only);
         let request = if self.is_push() {
             if self.is_over_rate(now, size) {
                 // Freeze the pending count at the time the message starts to wait.

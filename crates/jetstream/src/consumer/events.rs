@@ -72,7 +72,7 @@ impl Consumers {
         let first_remaining = purged.map(|filter| {
             let only = FilterSet::new(vec![filter.clone()]);
             let next = store.next(&only, state.first_seq);
-            next.map_or(state.last_seq.0.saturating_add(1), |m| m.seq().0)
+            next.map_or_else(|| state.last_seq.next(), |m| m.seq()).0
         });
         let ids: Vec<u32> = self.ids().collect();
         for id in ids {

@@ -140,13 +140,11 @@ fn sequence(answer: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| !answer.contains("error"))
 }
 
-/// Applies `step` to the stream and the model.
-fn run(world: &mut World, model: &mut Model, step: &Step) {
+/// Applies a step that publishes.
+fn publish(world: &mut World, model: &mut Model, step: &Step) {
     let now = world.now.mono_ns;
     match *step {
-        Step::Publish { .. } | Step::Expect { .. } | Step::Rollup { .. } | Step::PublishWithTtl { .. }
-            if model.last == Seq::LIMIT.0 =>
-        {
+        _ if model.last == Seq::LIMIT.0 => {
             assert!(world.publish("s.0", "x").contains("no sequence numbers left"));
         }
         Step::Publish { subject, id } => {
@@ -183,6 +181,16 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
         Step::PublishWithTtl { subject } => {
             world.publish_with(&name(subject), "x", &[("Nats-TTL", "30s")]);
             model.store(subject, Some(now + 30 * SECOND));
+        }
+        _ => unreachable!("{step:?} publishes nothing"),
+    }
+}
+
+/// Applies `step` to the stream and the model.
+fn run(world: &mut World, model: &mut Model, step: &Step) {
+    match *step {
+        Step::Publish { .. } | Step::Expect { .. } | Step::Rollup { .. } | Step::PublishWithTtl { .. } => {
+            publish(world, model, step);
         }
         Step::Purge { subject, up_to, keep } => {
             // The API allows only one of `up_to` and `keep`.

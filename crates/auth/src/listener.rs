@@ -104,18 +104,14 @@ pub struct Grant {
     pub admission: Option<Arc<Admission>>,
     /// The callout response, if the login was by auth callout.
     pub approval: Option<Arc<Approval>>,
-    /// Whether the server or an auth callout has verified a password, token, signature or JWT of the client's. Not so
-    /// for the `no_auth_user`, the `default_sentinel`, a user without a password, or a certificate alone.
-    pub has_verified_secret: bool,
 }
 
 impl Grant {
-    const fn new(identity: Identity, has_verified_secret: bool) -> Self {
+    const fn new(identity: Identity) -> Self {
         Self {
             identity,
             admission: None,
             approval: None,
-            has_verified_secret,
         }
     }
 
@@ -183,11 +179,28 @@ impl Listener<'_> {
             (None, None) => self.by_users(attempt, evidence),
             (None, Some(servers)) => match attempt.certificate {
                 Some(names) if servers.accepts(names) => {
-                    Step::Admit(Grant::new(self.users.default_identity(), false))
+                    Step::Admit(Grant::new(self.users.default_identity()))
                 }
                 Some(_) => Step::Refuse(Denial::UnknownCertificate),
                 None => Step::Refuse(Denial::NoCertificate),
             },
+        }
+    }
+
+    /// Whether the `grant` for `attempt` rests on a password, token, signature or JWT of the client's. Not so for the
+    /// `no_auth_user`, the `default_sentinel`, a user without a password, or a certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_verified_secret(&self, attempt: &Attempt<'_>, grant: &Grant) -> bool {
+        let (users, credentials) = (self.users, &attempt.credentials);
+        match self.trust {
+            _ if grant.approval.is_some() => true,
+            // The default sentinel stands in for a JWT that is missing or malformed.
+            Some(trust) => trust.token_of(attempt.jwt) == attempt.jwt,
+            None if users.servers.is_some() || users.maps_certificate(credentials, attempt.kind) => false,
+            None => users
+                .by_credentials(credentials)
+                .is_some_and(|record| record.checks_secret(credentials)),
         }
     }
 
@@ -240,13 +253,9 @@ impl Listener<'_> {
                 }
             }
         };
-        let has_secret = record
-            .as_ref()
-            .is_ok_and(|record| record.checks_secret(credentials));
-        let admit = |identity| Step::Admit(Grant::new(identity, has_secret));
         match (identity, self.callout) {
-            (Some(identity), Some(callout)) => admit(callout.restrict_identity(identity)),
-            (Some(identity), None) => admit(identity),
+            (Some(identity), Some(callout)) => Step::Admit(Grant::new(callout.restrict_identity(identity))),
+            (Some(identity), None) => Step::Admit(Grant::new(identity)),
             (None, Some(callout)) if decider != Decider::Directory => self.by_callout(callout, evidence),
             (None, _) => Step::Refuse(record.err().unwrap_or(Denial::Credentials)),
         }
@@ -284,8 +293,6 @@ impl Listener<'_> {
                 identity: admission.identity.clone(),
                 admission: Some(admission),
                 approval: None,
-                // The default sentinel stands in for a JWT that is missing or malformed.
-                has_verified_secret: trust.token_of(attempt.jwt) == attempt.jwt,
             });
         }
         let service = Service::OfAccount(Arc::clone(&admission.tenant));
@@ -345,7 +352,6 @@ fn approved(approval: &Arc<Approval>, service: &Service) -> Step {
         identity,
         admission: None,
         approval: Some(Arc::clone(approval)),
-        has_verified_secret: true,
     })
 }
 

@@ -220,6 +220,13 @@ impl Login {
             self.evidence.certified = None;
             return Ok(Step::Refuse(Denial::UnknownCertificate));
         }
+        // Whoever reaches the monitoring port can use the console, even where the client port is closed to them.
+        if let Step::Admit(grant) = &step
+            && self.conn.is_console
+            && !listener.has_verified_secret(&attempt, grant)
+        {
+            return Err(Denied::violation(CloseReason::AuthenticationFailure));
+        }
         if let ProxyStatus::Trusted(key) = &self.evidence.proxy {
             self.conn.state.lock().proxy = Some(key.clone());
         }
@@ -239,10 +246,6 @@ impl Login {
     }
 
     fn admit(&self, mut grant: Grant) -> Result<Admitted, Denied> {
-        // Whoever reaches the monitoring port can use the console, even where the client port is closed to them.
-        if self.conn.is_console && !grant.has_verified_secret {
-            return Err(Denied::violation(CloseReason::AuthenticationFailure));
-        }
         let identity = &mut grant.identity;
         if grant.approval.is_some() && identity.user.is_none() {
             identity.user = user_name(&self.credentials(), None);

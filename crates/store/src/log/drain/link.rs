@@ -95,7 +95,7 @@ impl StreamLog {
         let from = self.first_unassigned();
         let open = self.segments.back().filter(|s| !s.sealed && s.end() == from);
         let open = open.and_then(|s| Some((s.source.as_ref()?, s.len)));
-        let mut live = (from.0..).zip(self.tail.range(self.tail_assigned..));
+        let mut live = (from.0..u64::MAX).zip(self.tail.range(self.tail_assigned..));
         let mut locations = Vec::new();
         if let Some((seq, record)) = live.find_map(|(seq, record)| Some((Seq(seq), record.as_ref()?))) {
             let seqs = seq..self.last().next();

@@ -24,7 +24,10 @@ impl StreamLog {
         for (at, record) in batch.records() {
             if record.seq() > Seq::LIMIT {
                 // An earlier version assigned this sequence, and then could not apply it either.
-                self.context.damage.report_lost(self.group, record.seq());
+                let (group, seq) = (self.group, record.seq());
+                let text =
+                    format!("group {group}: message {seq} is dropped, since it is beyond the last sequence");
+                self.context.damage.notice(text);
                 continue;
             }
             if record.seq() > self.last().next() {

@@ -22,8 +22,9 @@ use crate::stream::requests::Query;
 use crate::stream::task::{StreamContext, StreamTask};
 use crate::time;
 
-/// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.
-const DELETED_MAX: usize = 4_000_000;
+/// Maximum size of the deleted sequences in a response. nats-server has no limit, but a much larger response would close
+/// the route that it crosses.
+const DELETED_BYTES_MAX: usize = 32 << 20;
 
 /// Parses a STREAM.PURGE request, and runs the checks that need no stream.
 pub(super) fn parse_purge(request: &Request, strict: bool) -> Result<Purge, ApiError> {
@@ -169,7 +170,8 @@ impl StreamApiRequest {
         let params: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
         let mut info = cx.group.info(time::now());
         if params.deleted_details {
-            let runs = cx.group.store().deleted(DELETED_MAX);
+            let bytes_each = info.state.last_seq.to_string().len() + 1;
+            let runs = cx.group.store().deleted(DELETED_BYTES_MAX / bytes_each);
             info.state.deleted = runs
                 .iter()
                 .flat_map(|(first, count)| first.0..first.0 + count)

@@ -14,7 +14,6 @@ use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_cluster::Disposal;
 use natterjack_cluster::driver::{Network, Registration};
 use natterjack_config::options::Options;
-use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
@@ -166,7 +165,7 @@ async fn request_all(host: &Arc<Host>, requests: &[(&str, &str)], count: usize) 
     account.account.subscribe(&sub);
     let mut outbox = Outbox::new(host, &account.account);
     for (subject, payload) in requests {
-        outbox.send(
+        outbox.request(
             subject.as_bytes(),
             Some(reply.as_bytes()),
             b"",

@@ -38,6 +38,7 @@ fn print_ok(text: &str) -> ExitCode {
 /// This installs a logger and signal handlers. To run a server within a program, use [`EmbeddedServer`](crate::EmbeddedServer).
 #[must_use]
 pub fn main(args: &[String]) -> ExitCode {
+    natterjack_net::panics::record_locations();
     if let Some(status) = migrate::command(args.get(1..).unwrap_or_default()) {
         return status;
     }

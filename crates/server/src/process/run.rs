@@ -49,7 +49,6 @@ pub(crate) fn run(source: ConfigSource) -> ExitCode {
     };
     descriptors::raise_limit();
     disable_core_dumps();
-    natterjack_net::panics::record_locations();
     match Logger::new(&settings.options.logging, &settings.presentation) {
         Ok(logger) => logger.install(),
         Err(error) => return fail(error),

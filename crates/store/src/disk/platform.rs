@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use memmap2::MmapMut;
 use rustix::mm::Advice;
@@ -64,14 +63,6 @@ pub(crate) trait Platform: Sync {
 
     /// Asks for huge pages for `range` of `map`.
     fn request_huge_pages(&self, _map: &MmapMut, _range: Range<usize>) {}
-
-    /// Asks the scheduler to run the calling thread soon after it wakes, without giving it more CPU time.
-    fn prefer_short_waits(&self) {}
-
-    /// Total time that the calling thread has been runnable but waiting for a CPU, if the system reports it.
-    fn cpu_wait(&self) -> Option<Duration> {
-        None
-    }
 }
 
 /// Returns the calls of this system.
@@ -117,11 +108,8 @@ mod linux {
     use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, major, minor};
     use rustix::io::Errno;
 
-    use super::{Advice, Duration, File, HugePages, LazyLock, MAPPINGS_MAX, MmapMut, Platform, Range, io};
+    use super::{Advice, File, HugePages, MAPPINGS_MAX, MmapMut, Platform, Range, io};
     use crate::disk::DIRECT_BYTES;
-
-    /// The shortest time slice that the kernel grants.
-    const SLICE_NS: u64 = 100_000;
 
     pub(super) struct Linux;
 
@@ -186,59 +174,5 @@ mod linux {
         fn request_huge_pages(&self, map: &MmapMut, range: Range<usize>) {
             let _best_effort = map.advise_range(memmap2::Advice::HugePage, range.start, range.len());
         }
-
-        fn cpu_wait(&self) -> Option<Duration> {
-            let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-            Some(Duration::from_nanos(text.split(' ').nth(1)?.parse().ok()?))
-        }
-
-        /// A sync wakes its thread twice, and on busy cores that thread waits for other threads' time slices. Since
-        /// Linux 6.12 a thread with a shorter slice preempts them; earlier kernels ignore the request.
-        fn prefer_short_waits(&self) {
-            // A hardened service may be killed for this call, for example by systemd's `SystemCallFilter=~@resources`.
-            static IS_UNFILTERED: LazyLock<bool> = LazyLock::new(|| {
-                std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("Seccomp:\t0"))
-            });
-            if !*IS_UNFILTERED {
-                return;
-            }
-            #[expect(unsafe_code, reason = "no library wraps `sched_getscheduler`")]
-            // SAFETY: the call takes no pointer.
-            let policy = unsafe { libc::syscall(libc::SYS_sched_getscheduler, 0) };
-            // Keep the operator's choice of policy and niceness.
-            let (0, Ok(nice)) = (policy, rustix::process::getpriority_process(None)) else {
-                return;
-            };
-            let attributes = libc::sched_attr {
-                size: 0,
-                sched_policy: 0,
-                sched_flags: 0,
-                sched_nice: nice,
-                sched_priority: 0,
-                sched_runtime: SLICE_NS,
-                sched_deadline: 0,
-                sched_period: 0,
-            };
-            #[expect(unsafe_code, reason = "no library wraps `sched_setattr`")]
-            // SAFETY: the kernel only reads the first version of the structure, which a `size` of 0 selects.
-            let _best_effort = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-        }
-    }
-}
-
-#[cfg(all(test, target_os = "linux"))]
-mod tests {
-    use rustix::process::{getpriority_process, setpriority_process};
-
-    use super::*;
-
-    #[test]
-    fn preferring_short_waits_keeps_the_niceness() {
-        let in_thread = || {
-            setpriority_process(None, 19).unwrap();
-            linux::Linux.prefer_short_waits();
-            getpriority_process(None).unwrap()
-        };
-        assert_eq!(std::thread::spawn(in_thread).join().unwrap(), 19);
     }
 }

@@ -43,7 +43,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::batch::EntryBody;
 use crate::crypto::Vault;
-use crate::disk::{Disk, platform};
+use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
 pub(crate) use body_checksum::BodyChecksum;
 pub use commit::inline_commit::{InlineCommitter, InlineWriter};
@@ -125,7 +125,7 @@ struct Queue {
     bytes: usize,
     /// Number of messages and commands in `pending` that wait for a sync.
     waiters: u64,
-    /// While a round is delayed or paced, the number of `waiters` that starts it. Otherwise 0.
+    /// While a round is delayed, the number of `waiters` that starts it. Otherwise 0.
     awaited: u64,
     /// When the oldest entry in `pending` was queued.
     since: Option<Instant>,
@@ -333,7 +333,6 @@ impl Journal {
             let guard = ExitGuard(Arc::clone(&shared));
             move || {
                 let _guard = guard;
-                platform().prefer_short_waits();
                 writer::Writer::run(&writer);
             }
         })?;

@@ -11,10 +11,8 @@ use super::commit::commit_delay::CommitDelay;
 use super::commit::inline_commit::SyncLatency;
 use super::commit::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
 use super::commit::linking::{bulk_bytes, continues};
-use super::commit::pacing::Pacer;
 use super::commit::retry::Backoff;
 use super::commit::round::{Round, Size, is_command};
-use super::commit::spacing::Spacing;
 use super::commit::tail::{TailPage, direct_write_bytes};
 use super::current::CurrentFile;
 use super::erase::Erasure;
@@ -62,8 +60,6 @@ pub(super) struct Writer {
     /// Duration of the direct write that the next sync covers.
     direct_write_time: Duration,
     pub(super) commit_delay: CommitDelay,
-    pub(super) pacer: Pacer,
-    pub(super) spacing: Spacing,
     pub(super) direct_writer: DirectWriter,
     pub(super) current: Option<CurrentFile>,
     pub(super) next_lsn: u64,
@@ -125,8 +121,6 @@ impl Writer {
             sync_latency: SyncLatency::default(),
             direct_write_time: Duration::ZERO,
             commit_delay: CommitDelay::default(),
-            pacer: Pacer::default(),
-            spacing: Spacing::default(),
             direct_writer: DirectWriter::new(direct_write_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -155,7 +149,6 @@ impl Writer {
         }
         let mut round = Round::new(pending);
         let must_sync = round.has_vote || round.sync_waiters > 0 && self.settings.sync == SyncMode::Always;
-        let began = Instant::now();
         let outcome = match self.write_round(&round.frames, must_sync) {
             Err(AppendError::Full) if round.can_retry_without_messages() => {
                 round.refuse_messages();
@@ -170,9 +163,6 @@ impl Writer {
             self.deferred.extend(round.defer_replica_entries());
         }
         if must_sync && outcome.is_ok() {
-            self.pacer.on_sync(began, Instant::now(), round.sync_waiters);
-            self.spacing
-                .on_sync(began, round.frames.iter().map(|entry| entry.group));
             self.plan_commit_delay(&round);
         }
         round.complete(&outcome);

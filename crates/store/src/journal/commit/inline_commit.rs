@@ -4,7 +4,7 @@
 //! The journal thread enables inline commit after a round, if syncs are fast. It then unlocks the writer and acts as a
 //! watchdog. Its backlog, and each later round, is offered to the [`InlineCommitter`], which calls
 //! [`InlineWriter::write`]. The journal thread takes over again when an offer is declined, a round is too large or
-//! needs more file space, syncs become slow or paced, other work arrives, or no round starts for [`WATCH_TIMEOUT`].
+//! needs more file space, syncs become slow, other work arrives, or no round starts for [`WATCH_TIMEOUT`].
 //! Both threads take entries from the same queue while holding the writer's lock, so the order is preserved.
 
 use std::cell::Cell;
@@ -201,7 +201,6 @@ impl Writer {
             && !self.needs_rewrite
             && !self.is_sync_due();
         self.sync_latency.if_slow().is_none()
-            && self.pacer.next_round().is_none()
             && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()
             && !self.hard_states.needs_release

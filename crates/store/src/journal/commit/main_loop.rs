@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::layout::body_bytes;
-use super::pacing::{WAITERS_MAX, wait_until};
 use super::round::Round;
-use crate::disk::platform;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
 use crate::journal::frame::BODY_AT;
@@ -58,12 +56,6 @@ impl Work {
     }
 }
 
-/// A round waits for this many messages and commands, or until the deadline.
-struct RoundDelay {
-    waiters: u64,
-    deadline: Instant,
-}
-
 impl Writer {
     pub(crate) fn run(writer: &Mutex<Self>) {
         let mut writer = writer.lock();
@@ -75,7 +67,6 @@ impl Writer {
             if !writer.process(work) {
                 return;
             }
-            writer.spacing.adjust(Instant::now(), || platform().cpu_wait());
             has_waited = has_entries && Self::allow_inline_commits(&mut writer);
         }
     }
@@ -182,18 +173,6 @@ impl Writer {
         }
     }
 
-    /// What the queued round waits for; `None` to start it now.
-    fn round_delay(&mut self, queue: &Queue) -> Option<RoundDelay> {
-        let now = Instant::now();
-        let delay = |waiters, deadline| RoundDelay { waiters, deadline };
-        if let Some(target) = self.commit_delay.wait_for(now, queue.waiters) {
-            return Some(delay(target.waiters, target.deadline));
-        }
-        let next_round = self.pacer.next_round().max(self.spacing.next_round());
-        let deadline = wait_until(next_round, now, queue.waiters)?;
-        (queue.bytes <= DELAYED_BYTES_MAX).then(|| delay(WAITERS_MAX, deadline))
-    }
-
     /// Waits for work. When idle, first writes a marker with the durable LSN.
     fn wait(&mut self, has_waited: bool) -> Work {
         let mut may_linger = !has_waited && self.is_tail_uncached();
@@ -203,10 +182,10 @@ impl Writer {
         loop {
             if queue.waiters > 0
                 && !queue.has_maintenance()
-                && let Some(RoundDelay { waiters, deadline }) = self.round_delay(&queue)
+                && let Some(target) = self.commit_delay.wait_for(Instant::now(), queue.waiters)
             {
-                queue.awaited = waiters;
-                let _timed_out = self.shared.wake.wait_until(&mut queue, deadline);
+                queue.awaited = target.waiters;
+                let _timed_out = self.shared.wake.wait_until(&mut queue, target.deadline);
                 queue.awaited = 0;
                 continue;
             }

@@ -2,10 +2,7 @@
 //! are already aligned are written in place. For a large message, allocating page cache would cost more than all the
 //! rest of its path.
 
-use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-
-use bytes::Bytes;
 
 use super::staging::{HugePages, Staging};
 use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_remainder};
@@ -21,8 +18,6 @@ pub(super) fn is_zero_copy_faster() -> bool {
 pub(crate) struct DirectWriter {
     buffer: Option<Staging>,
     bytes: usize,
-    /// Slices that are already in the buffer, by ascending offset. Holding them keeps their addresses unique.
-    staged: VecDeque<(usize, Bytes)>,
 }
 
 impl DirectWriter {
@@ -32,36 +27,7 @@ impl DirectWriter {
             bytes.is_multiple_of(DIRECT_BYTES),
             "the buffer size must be a multiple of the page size"
         );
-        Self {
-            buffer: None,
-            bytes,
-            staged: VecDeque::new(),
-        }
-    }
-
-    pub(crate) const fn capacity(&self) -> usize {
-        self.bytes
-    }
-
-    /// Copies `slice` to `offset` of the buffer ahead of the next write, which skips the copy if it needs the same slice
-    /// there. Does nothing unless the slice fits after those already staged.
-    pub(crate) fn stage(&mut self, offset: usize, slice: &Bytes) {
-        let free_at = self.staged.back().map_or(0, |(at, last)| at + last.len());
-        if offset >= free_at
-            && let Ok(buffer) = allocated(&mut self.buffer, self.bytes)
-            && let Some(place) = buffer.get_mut(offset..offset + slice.len())
-        {
-            place.copy_from_slice(slice);
-            self.staged.push_back((offset, slice.clone()));
-        }
-    }
-
-    pub(crate) fn staged_offsets(&self) -> impl Iterator<Item = usize> {
-        self.staged.iter().map(|(offset, _)| *offset)
-    }
-
-    pub(crate) fn clear_staged(&mut self) {
-        self.staged.clear();
+        Self { buffer: None, bytes }
     }
 
     /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache. No write
@@ -81,7 +47,6 @@ impl DirectWriter {
         let mut write = PendingWrite {
             file,
             buffer: &mut allocated(&mut self.buffer, self.bytes)?[..write_bytes],
-            staged: &mut self.staged,
             copied: 0,
             parts: Vec::new(),
             at,
@@ -117,7 +82,6 @@ enum Span<'s> {
 struct PendingWrite<'a, 's> {
     file: &'a dyn DiskFile,
     buffer: &'a mut [u8],
-    staged: &'a mut VecDeque<(usize, Bytes)>,
     /// Bytes of the buffer in use.
     copied: usize,
     parts: Vec<Span<'s>>,
@@ -151,9 +115,7 @@ impl<'s> PendingWrite<'_, 's> {
     fn push_copy(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(bytes.len().min(self.remaining()));
-            if !self.is_staged(now) {
-                self.buffer[self.copied..self.copied + now.len()].copy_from_slice(now);
-            }
+            self.buffer[self.copied..self.copied + now.len()].copy_from_slice(now);
             self.copied += now.len();
             match self.parts.last_mut() {
                 Some(Span::Copied(len)) => *len += now.len(),
@@ -163,16 +125,6 @@ impl<'s> PendingWrite<'_, 's> {
             bytes = later;
         }
         Ok(())
-    }
-
-    /// Whether `bytes` are already at the end of the used part of the buffer. Nothing has overwritten a slice there, since
-    /// the buffer fills from its start.
-    fn is_staged(&mut self, bytes: &[u8]) -> bool {
-        while self.staged.front().is_some_and(|(at, _)| *at < self.copied) {
-            self.staged.pop_front();
-        }
-        let next = self.staged.front();
-        next.is_some_and(|(at, slice)| *at == self.copied && std::ptr::eq(slice.as_ref(), bytes))
     }
 
     fn push_borrowed(&mut self, mut pages: &'s [u8]) -> io::Result<()> {
@@ -196,7 +148,6 @@ impl<'s> PendingWrite<'_, 's> {
 
     /// Writes the chunk: aligned full pages with direct I/O, the rest through the page cache.
     fn flush(&mut self) -> io::Result<()> {
-        self.staged.clear();
         let len = std::mem::take(&mut self.len);
         let at = self.at;
         self.at += len as u64;
@@ -229,10 +180,10 @@ impl<'s> PendingWrite<'_, 's> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disk::sim::SimDisk;
     use crate::disk::{Disk as _, OsDisk, read_open};
 
     const WRITE_BYTES: usize = 128 * 1024;
@@ -272,44 +223,6 @@ mod tests {
 
         fn map(&self, len: usize) -> io::Result<Bytes> {
             self.0.map(len)
-        }
-    }
-
-    fn write_and_read(writer: &mut DirectWriter, at: usize, slices: &[Bytes]) -> Vec<u8> {
-        let disk = SimDisk::with_zero_copy(false);
-        disk.create_dir_all("/s".as_ref()).unwrap();
-        let file = disk.open("/s/file".as_ref()).unwrap();
-        let slices = slices.iter().map(Bytes::as_ref);
-        writer
-            .write(file.as_ref(), at as u64, slices, usize::MAX)
-            .unwrap();
-        read_open(file.as_ref()).unwrap().split_off(at)
-    }
-
-    #[test]
-    fn a_staged_slice_is_not_copied_again() {
-        let (mut writer, slices) = (DirectWriter::new(WRITE_BYTES), ["head ".into(), "body".into()]);
-        writer.stage(5, &slices[1]);
-        writer.buffer.as_mut().unwrap().bytes()[5] = b'B';
-        assert_eq!(write_and_read(&mut writer, 0, &slices), b"head Body");
-        assert_eq!(write_and_read(&mut writer, 0, &slices), b"head body");
-    }
-
-    proptest! {
-        /// Sizes and offsets are coarse, so that right, wrong and overlapping predictions are all frequent.
-        #[test]
-        fn no_staging_changes_what_is_written(
-            at in 0usize..2,
-            sizes in prop::collection::vec(1usize..3, 6),
-            staged in prop::collection::vec((0usize..5, 0usize..6), 0..6),
-        ) {
-            const UNIT: usize = DIRECT_BYTES / 4;
-            let slices: Vec<Bytes> = (1..).zip(sizes).map(|(n, size)| vec![n; size * UNIT].into()).collect();
-            let mut writer = DirectWriter::new(DIRECT_BYTES);
-            for (offset, n) in staged {
-                writer.stage(offset * UNIT, &slices[n]);
-            }
-            prop_assert!(write_and_read(&mut writer, at * UNIT, &slices) == slices.concat());
         }
     }
 

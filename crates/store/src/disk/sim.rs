@@ -69,13 +69,6 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(DiskState::from_tree(tree))))
     }
 
-    #[cfg(test)]
-    pub(crate) fn with_zero_copy(zero_copy: bool) -> Self {
-        let disk = Self::default();
-        disk.0.lock().prefers_copies = !zero_copy;
-        disk
-    }
-
     /// Returns the number of changes and syncs so far.
     #[must_use]
     pub fn operations(&self) -> usize {
@@ -324,10 +317,6 @@ impl Disk for SimDisk {
 struct SimFile(SimDisk, Inode);
 
 impl DiskFile for SimFile {
-    fn prefers_zero_copy(&self) -> bool {
-        !self.0.0.lock().prefers_copies
-    }
-
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.0.lock().current.files[self.1].len() as u64)
     }

@@ -125,8 +125,6 @@ pub(super) struct DiskState {
     pub(super) errno: Option<i32>,
     /// OS error of opening a file, and of syncing a folder, which opens it.
     pub(super) open_errno: Option<i32>,
-    /// Whether files prefer copied writes to zero-copy ones.
-    pub(super) prefers_copies: bool,
 }
 
 impl DiskState {

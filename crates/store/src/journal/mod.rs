@@ -47,7 +47,6 @@ use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
 pub(crate) use body_checksum::BodyChecksum;
 pub use commit::inline_commit::{InlineCommitter, InlineWriter};
-use commit::prestage::Prestage;
 use commit::{inline_commit, layout};
 pub(crate) use erase::{Erasure, Records, Scope};
 use files::contents::FileContents;
@@ -139,7 +138,6 @@ struct Queue {
     flush: Vec<std::sync::mpsc::SyncSender<()>>,
     poison: Option<String>,
     inline: inline_commit::InlineState,
-    prestage: Prestage,
 }
 
 impl Queue {
@@ -150,18 +148,13 @@ impl Queue {
     }
 
     fn push(&mut self, pending: Pending) {
-        let body = layout::body_bytes(&pending.body);
-        self.prestage.push(body);
-        self.bytes += body.len();
+        self.bytes += layout::body_bytes(&pending.body).len();
         self.waiters += pending.waiters();
         self.since.get_or_insert_with(Instant::now);
         self.pending.push(pending);
     }
 
-    /// Takes the queued entries, which `writer` writes next.
-    fn take_pending(&mut self, writer: &mut writer::Writer) -> Vec<Pending> {
-        let round_at = writer.copied_round_at(self.bytes as u64);
-        self.prestage.take_round(&mut writer.direct_writer, round_at);
+    fn take_pending(&mut self) -> Vec<Pending> {
         (self.bytes, self.waiters, self.since) = (0, 0, None);
         std::mem::take(&mut self.pending)
     }

@@ -131,7 +131,7 @@ impl InlineWriter {
         queue.inline.is_accepted = false;
         queue.inline.is_writing = true;
         queue.inline.started = Some(Instant::now());
-        let pending = queue.take_pending(&mut writer);
+        let pending = queue.take_pending();
         drop(queue);
         IS_WRITING.set(true);
         writer.write_entries(pending);

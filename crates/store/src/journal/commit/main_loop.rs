@@ -44,9 +44,9 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    fn take(queue: &mut Queue, writer: &mut Writer) -> Self {
+    fn take(queue: &mut Queue) -> Self {
         Self {
-            pending: queue.take_pending(writer),
+            pending: queue.take_pending(),
             released: std::mem::take(&mut queue.released),
             erasures: std::mem::take(&mut queue.erasures),
             flush: std::mem::take(&mut queue.flush),
@@ -73,7 +73,7 @@ impl Writer {
 
     /// Processes queued work without waiting for more.
     pub(crate) fn step(&mut self) {
-        let work = Work::take(&mut Arc::clone(&self.shared).queue.lock(), self);
+        let work = Work::take(&mut self.shared.queue.lock());
         let _is_running = self.process(work);
     }
 
@@ -110,8 +110,6 @@ impl Writer {
         } else {
             self.retry_deferred(pending);
         }
-        // Only a direct write releases prestaged bodies, and these entries may have been refused or written buffered.
-        self.direct_writer.clear_staged();
     }
 
     /// Writes `pending` in as many rounds as it takes.
@@ -190,7 +188,7 @@ impl Writer {
                 continue;
             }
             if !queue.is_idle() {
-                return Work::take(&mut queue, self);
+                return Work::take(&mut queue);
             }
             if self.marked < self.synced {
                 if std::mem::take(&mut may_linger) {
@@ -204,7 +202,7 @@ impl Writer {
             }
             if !self.deferred.is_empty() {
                 let _woken = self.shared.wake.wait_for(&mut queue, DEFERRED_RETRY_DELAY);
-                return Work::take(&mut queue, self);
+                return Work::take(&mut queue);
             }
             let is_full = self.shared.full.load(Ordering::Relaxed);
             self.space_poll_at = is_full.then(|| {

@@ -1,4 +1,4 @@
-//! The parts of group commit: the main loop, rounds and their layout, delays, prestaging, inline commits, and retries.
+//! The parts of group commit: the main loop, rounds and their layout, the commit delay, inline commits, and retries.
 
 pub(super) mod commit_delay;
 mod deferred;
@@ -7,7 +7,6 @@ pub(super) mod layout;
 pub(super) mod linking;
 mod main_loop;
 mod next_file;
-pub(super) mod prestage;
 pub(super) mod retry;
 pub(super) mod round;
 pub(super) mod tail;

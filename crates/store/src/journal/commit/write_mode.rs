@@ -1,7 +1,6 @@
 //! Chooses between buffered and direct I/O for a group commit (a round).
 
 use super::round::Size;
-use crate::journal::SyncMode;
 use crate::journal::writer::{Entry, Writer};
 
 /// Size from which a synced round uses direct I/O. At 45 KiB that takes two thirds of the time and half of the
@@ -14,21 +13,10 @@ impl Writer {
     pub(in crate::journal) const fn round_size(&self, bytes: u64, must_sync: bool) -> Size {
         match bytes {
             _ if !must_sync => Size::Unsynced,
-            _ if self.is_large(bytes) => Size::Large,
+            _ if bytes >= self.settings.file_bytes / LARGE_ROUND_DIVISOR => Size::Large,
             MEDIUM_BYTES_MIN.. => Size::Medium,
             _ => Size::Small,
         }
-    }
-
-    const fn is_large(&self, round_bytes: u64) -> bool {
-        round_bytes >= self.settings.file_bytes / LARGE_ROUND_DIVISOR
-    }
-
-    /// The file offset of the next round, if it is large and its bodies are copied unchanged to the staging buffer.
-    pub(in crate::journal) fn copied_round_at(&self, round_bytes: u64) -> Option<u64> {
-        let current = self.current.as_ref().filter(|_| self.is_large(round_bytes))?;
-        let is_copied = current.sealer.is_none() && !current.file.prefers_zero_copy();
-        (is_copied && self.settings.sync == SyncMode::Always).then_some(current.at)
     }
 
     /// Whether to write `frames` with direct I/O. After an unsynced entry or a marker, the kernel would first write back

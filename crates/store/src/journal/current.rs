@@ -9,7 +9,6 @@ use super::commit::round::Size;
 use super::commit::tail::TailPage;
 use super::files::FRAMES_AT;
 use super::files::contents::FileContents;
-use super::files::fill_rate::FillRate;
 use super::frame::{BODY_AT, Seed};
 use super::reader::FrameReader;
 use super::writer::Entry;
@@ -37,7 +36,6 @@ pub(super) struct CurrentFile {
     pub(super) synced_end: u64,
     /// Number of rounds written.
     pub(super) rounds: u64,
-    pub(super) fill_rate: FillRate,
     /// Bytes written by large rounds.
     pub(super) large: u64,
     /// Bytes of large messages in bulk rounds, see [`bulk_bytes`].

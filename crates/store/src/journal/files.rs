@@ -1,7 +1,6 @@
 //! The journal's files: which exist, which groups still need them, and which can be recycled.
 
 pub(super) mod contents;
-pub(super) mod fill_rate;
 pub(super) mod newest;
 mod preallocate;
 
@@ -26,6 +25,9 @@ use contents::{FileContents, SeqRanges};
 use newest::{Newest, Record};
 use preallocate::{FileSpec, Preallocator, Prepared, Ready, Source, Spare};
 
+/// Pause between the writes that zero-fill the next file, so that the journal's syncs do not queue behind them. There are
+/// no pauses once the journal waits for the file.
+const FILL_PAUSE: Duration = Duration::from_millis(1);
 /// Extension of a damaged file that is quarantined once it is no longer needed.
 const DAMAGED: &str = "damaged";
 
@@ -239,9 +241,9 @@ impl Files {
 
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
     /// With `large` (recent writes were large) the space is only reserved. With `linkable` (the file may become a segment) no
-    /// file is recycled. Zero-filling is throttled to take about `spread`, and runs at full speed once the journal waits for it.
+    /// file is recycled.
     /// Call it only for a file that was not [requested](Self::was_requested) yet.
-    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool, spread: Duration) {
+    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool) {
         let source = match self.spare.pop_if(|_| !linkable) {
             Some((id, contents)) => Source::Spare(Spare {
                 path: self.path(id),
@@ -255,7 +257,7 @@ impl Files {
             path: self.path(id),
             bytes,
             large: large || linkable,
-            spread,
+            pause: FILL_PAUSE,
         };
         self.preallocator.begin(&self.disk, &self.dir, wanted, source);
     }

@@ -17,7 +17,6 @@ use super::commit::tail::{TailPage, direct_write_bytes};
 use super::current::CurrentFile;
 use super::erase::Erasure;
 use super::files::contents::FileContents;
-use super::files::fill_rate::FillRate;
 use super::files::{CreateError, FRAMES_AT, Files};
 use super::frame::{BODY_AT, Frame, stride};
 use super::linkable::Owner;
@@ -412,7 +411,6 @@ impl Writer {
             at: FRAMES_AT,
             synced_end: FRAMES_AT,
             rounds: 0,
-            fill_rate: FillRate::default(),
             large: 0,
             bulk: 0,
             reserved,

@@ -1,4 +1,4 @@
-//! Decides when to preallocate the next file: as the current one fills, and at the first pause after a start. The first
+//! Decides when to preallocate the next file: when the current one is a quarter full, and at the first pause after a start. The first
 //! file is created empty, so that the start is fast, but commits then wait whenever it grows. With the next file ready,
 //! the journal rolls over instead.
 
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::journal::writer::Writer;
 
-/// Idle time before a preallocation, and also the duration of its throttled zero-fill.
+/// Idle time before a preallocation.
 const IDLE_TIME: Duration = Duration::from_millis(250);
 /// Minimum free space for preallocating while idle, in journal files. On a smaller disk the space matters more than the latency.
 const FREE_FILES_MIN: u64 = 64;
@@ -23,23 +23,19 @@ impl Writer {
     pub(super) fn preallocate_idle(&mut self) {
         let wanted = self.settings.file_bytes.saturating_mul(FREE_FILES_MIN);
         if self.shared.poison().is_none() && self.free_space.free(wanted) >= wanted {
-            self.preallocate(IDLE_TIME);
+            self.preallocate();
         }
     }
 
-    /// Starts preallocating the next file if the current one will soon be full.
+    /// Starts preallocating the next file if the current one is a quarter full.
     pub(in crate::journal) fn preallocate_if_due(&mut self) {
-        let clock = || (!self.settings.is_stepped).then(Instant::now);
-        if let Some(current) = &mut self.current
-            && let Some(spread) = current
-                .fill_rate
-                .advance(current.at, self.settings.file_bytes, clock)
-        {
-            self.preallocate(spread);
+        let quarter = self.settings.file_bytes / 4;
+        if self.current.as_ref().is_some_and(|current| current.at > quarter) {
+            self.preallocate();
         }
     }
 
-    fn preallocate(&mut self, spread: Duration) {
+    fn preallocate(&mut self) {
         // While space is low, segments need it more.
         if self.shared.low.load(Ordering::Relaxed) || self.files.was_requested(self.next_file) {
             return;
@@ -47,7 +43,7 @@ impl Writer {
         let mostly_large = self.current.as_ref().is_some_and(|c| c.large > c.at / 2);
         let (file_bytes, linkable) = (self.settings.file_bytes, self.next_owner().is_some());
         self.files
-            .prepare(self.next_file, file_bytes, mostly_large, linkable, spread);
+            .prepare(self.next_file, file_bytes, mostly_large, linkable);
         if self.settings.is_stepped {
             let _ignored = self.files.await_prepared();
         }

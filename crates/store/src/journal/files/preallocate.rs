@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::CreateError;
 use super::contents::FileContents;
-use crate::disk::{Disk, DiskFile, FILL_BYTES, fill_paced};
+use crate::disk::{Disk, DiskFile, fill_paced};
 
 /// Tells the preallocation thread to stop zero-filling.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ pub(crate) struct FileSpec {
     pub(super) bytes: u64,
     /// Whether recent rounds were large. Zero-filling the file would then cost more than it saves in syncs.
     pub(super) large: bool,
-    /// Time over which to spread the zeros.
-    pub(super) spread: Duration,
+    /// Pause after each write of zeros.
+    pub(super) pause: Duration,
 }
 
 impl FileSpec {
@@ -34,9 +34,7 @@ impl FileSpec {
         if self.large {
             return file.reserve(self.bytes);
         }
-        let writes = self.bytes.div_ceil(FILL_BYTES as u64).max(1);
-        let pause = self.spread / u32::try_from(writes).unwrap_or(u32::MAX);
-        fill_paced(file, self.bytes, || match control.recv_timeout(pause) {
+        fill_paced(file, self.bytes, || match control.recv_timeout(self.pause) {
             Ok(Cancel) => Err(io::ErrorKind::Interrupted.into()),
             Err(_) => Ok(()),
         })
@@ -217,8 +215,8 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::disk::OsDisk;
     use crate::disk::sim::{Faults, SimDisk};
+    use crate::disk::{FILL_BYTES, OsDisk};
 
     #[test]
     fn a_recycled_file_is_removed_if_its_new_length_cannot_be_synced() {
@@ -233,7 +231,7 @@ mod tests {
             path: dir.join("next"),
             bytes: 8192,
             large: true,
-            spread: Duration::ZERO,
+            pause: Duration::ZERO,
         };
         disk.create_dir_all(dir).unwrap();
         disk.open(&spare.path).unwrap();
@@ -254,7 +252,7 @@ mod tests {
             path: dir.join("next"),
             bytes: 3 * FILL_BYTES as u64 + 100,
             large: false,
-            spread: Duration::from_secs(600),
+            pause: Duration::from_secs(150),
         };
         disk.create_dir_all(dir).unwrap();
         preallocator.begin(&(Arc::new(disk) as _), dir, spec, Source::Fresh);

@@ -19,11 +19,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use natterjack_net::clock;
-use natterjack_net::spawn::{run_blocking, yield_now};
+use natterjack_net::spawn::run_blocking;
 use natterjack_subject::effort::{self, Observer};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::task::yield_now;
 
 /// Duration from which a poll is overdue.
 const SLICE_NS: u64 = 2_000_000;

@@ -156,7 +156,7 @@ impl Listener {
     pub async fn next(&mut self) -> Incoming {
         self.accepted_in_batch = (self.accepted_in_batch + 1) % ACCEPT_BATCH_MAX;
         if self.accepted_in_batch == 0 {
-            crate::spawn::yield_now().await;
+            tokio::task::yield_now().await;
         }
         loop {
             match self.socket.accept().await {

@@ -1,6 +1,5 @@
 //! Spawns tasks so that a panic never goes unnoticed, and runs long work without blocking the runtime.
 
-use std::cell::Cell;
 use std::future::Future;
 
 use futures_util::FutureExt;
@@ -40,21 +39,17 @@ fn catch_panic(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl 
     })
 }
 
-thread_local! {
-    static YIELDS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Like tokio's `yield_now`, but increments [`yields`]. Other workers cannot steal a yielded task, so a worker checks
-/// that counter before it blocks.
+/// Yields to other tasks.
+#[deprecated(note = "use `tokio::task::yield_now`")]
 pub async fn yield_now() {
-    YIELDS.set(YIELDS.get() + 1);
     tokio::task::yield_now().await;
 }
 
-/// Number of calls of [`yield_now`] on this thread.
+/// Always 0.
+#[deprecated(note = "yields are no longer counted")]
 #[must_use]
-pub fn yields() -> u64 {
-    YIELDS.get()
+pub const fn yields() -> u64 {
+    0
 }
 
 /// Copying or checking this much data would delay the heartbeats of a busy server, so it uses [`run_blocking`].

@@ -95,7 +95,7 @@ impl Session {
                 unfinished = ready!(next);
                 if was_idle && calls.strong_count() > BUSY_CALLS_MIN {
                     // Let the other ready tasks queue their frames, so that they share one write.
-                    ready!(pin!(natterjack_net::spawn::yield_now()).poll(context));
+                    ready!(pin!(tokio::task::yield_now()).poll(context));
                 }
             }
             if let Some(Queued { frame, .. }) = unfinished.as_mut().filter(|_| !role.is_legacy())

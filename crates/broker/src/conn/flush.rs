@@ -7,9 +7,10 @@ use std::sync::{Arc, Weak};
 use natterjack_net::clock;
 use natterjack_net::socket::coalesce::FlushTiming;
 use natterjack_net::socket::write::Flushed;
-use natterjack_net::spawn::{spawn_critical, yield_now};
+use natterjack_net::spawn::spawn_critical;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::task::yield_now;
 
 use super::{CloseReason, Conn, Kind};
 

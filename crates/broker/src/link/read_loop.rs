@@ -99,7 +99,7 @@ async fn on_ready(handler: &mut impl LinkHandler, ready: Ready) {
             Err(_) => return conn.close(CloseReason::ReadError),
         }
     }
-    natterjack_net::spawn::yield_now().await;
+    tokio::task::yield_now().await;
 }
 
 fn parse(handler: &mut impl LinkHandler) {

@@ -196,7 +196,7 @@ impl Task {
                 break;
             }
         }
-        natterjack_net::spawn::yield_now().await;
+        tokio::task::yield_now().await;
     }
 
     /// Flushes the output caused by the last read. If the read was interrupted to let other tasks run, processes the
@@ -208,7 +208,7 @@ impl Task {
             if !self.interrupted || self.session.conn.is_closed() || self.session.pending_login.is_some() {
                 return;
             }
-            natterjack_net::spawn::yield_now().await;
+            tokio::task::yield_now().await;
             self.parse_buffered();
         }
     }

@@ -265,7 +265,7 @@ impl Client {
             // An idle client holds no read buffer.
             self.input = BytesMut::new();
         }
-        natterjack_net::spawn::yield_now().await;
+        tokio::task::yield_now().await;
     }
 
     /// Handles all complete packets in the input buffer.

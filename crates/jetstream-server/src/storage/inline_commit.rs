@@ -1,23 +1,21 @@
 //! Inline commit: writes small journal batches on a mostly idle Tokio worker instead of the journal's thread, which
 //! saves two thread wake-ups per sync.
 
-mod expected;
 mod gather;
-mod standby;
 
-use std::cell::{Cell, OnceCell};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use natterjack_broker::conn::flush::flush_deferred;
 use natterjack_net::clock;
-use natterjack_net::spawn::{spawn_critical, yield_now};
+use natterjack_net::spawn::spawn_critical;
 use natterjack_store::{InlineCommitter, Store};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::{Sender, channel};
+use tokio::task::yield_now;
 
-use self::gather::{Gatherer, Load, OpenRound};
-use self::standby::Standby;
+use self::gather::{Gatherer, OpenRound};
 
 /// Time since a worker was last idle after which it counts as busy. Tasks that have yielded stay on their worker, and
 /// would have to wait for the disk.
@@ -26,18 +24,11 @@ const BUSY_NS: u64 = 500_000;
 thread_local! {
     /// Monotonic time until which this worker counts as idle; 0 on other threads.
     static IDLE_UNTIL: Cell<u64> = const { Cell::new(0) };
-    /// The standby state of this thread's runtime.
-    static STANDBY: OnceCell<Arc<Standby>> = const { OnceCell::new() };
 }
 
-/// Installs the hooks without which a runtime's workers accept no inline commits.
+/// Installs the hook without which a runtime's workers accept no inline commits.
 pub fn install_hooks(builder: &mut Builder) {
-    let standby = Arc::new(Standby::default());
-    let shared = Arc::clone(&standby);
-    builder
-        .on_thread_start(move || STANDBY.with(|cell| drop(cell.set(Arc::clone(&shared)))))
-        .on_thread_park(move || standby.before_park())
-        .on_thread_unpark(|| IDLE_UNTIL.set(clock::mono() + BUSY_NS));
+    builder.on_thread_unpark(|| IDLE_UNTIL.set(clock::mono() + BUSY_NS));
 }
 
 /// Accepts inline commits while the workers have time for them.
@@ -45,8 +36,8 @@ struct IdleWorkers {
     runtime: Handle,
     /// Carries the monotonic time of each accepted offer.
     offers: Sender<u64>,
-    /// Whether the last round found a [`Load::Light`]. A worker that gathers may never park, although it runs out of work.
-    is_light: Arc<AtomicBool>,
+    /// See [`Gatherer::keeps_up`]. A worker that gathers may never park, although it runs out of work.
+    keeps_up: Arc<AtomicBool>,
 }
 
 impl IdleWorkers {
@@ -61,7 +52,7 @@ impl IdleWorkers {
 impl InlineCommitter for IdleWorkers {
     fn offer(&self) -> bool {
         let now_ns = clock::mono();
-        (self.is_light.load(Ordering::Relaxed) || self.are_idle(now_ns))
+        (self.keeps_up.load(Ordering::Relaxed) || self.are_idle(now_ns))
             && self.offers.try_send(now_ns).is_ok()
     }
 
@@ -76,27 +67,21 @@ impl InlineCommitter for IdleWorkers {
 pub(crate) fn start(store: &Store) {
     let (offers, mut offered) = channel(1);
     let runtime = Handle::current();
-    let mut gatherer = Gatherer::new(runtime.metrics().num_workers());
-    let is_light = Arc::new(AtomicBool::new(false));
+    let mut gatherer = Gatherer::default();
+    let keeps_up = Arc::new(AtomicBool::new(false));
     let committer = store.enable_inline_commit(Box::new(IdleWorkers {
         runtime,
         offers,
-        is_light: Arc::clone(&is_light),
+        keeps_up: Arc::clone(&keeps_up),
     }));
     spawn_critical("The task that writes the journal", async move {
         while let Some(offered_ns) = offered.recv().await {
             let mut round = OpenRound::new(offered_ns);
-            let load = loop {
-                match gatherer.poll(&mut round, clock::mono(), committer.waiters()) {
-                    Some(load) => break load,
-                    // The worker runs its other tasks and polls the sockets.
-                    None => yield_now().await,
-                }
-            };
-            is_light.store(load == Load::Light, Ordering::Relaxed);
-            if load == Load::Light {
-                STANDBY.with(|cell| cell.get().map(|standby| standby.extend()));
+            while gatherer.should_wait(&mut round, clock::mono(), committer.waiters()) {
+                // The worker runs its other tasks and polls the sockets.
+                yield_now().await;
             }
+            keeps_up.store(gatherer.keeps_up(), Ordering::Relaxed);
             flush_deferred();
             committer.write();
         }

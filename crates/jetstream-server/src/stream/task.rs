@@ -37,9 +37,10 @@ use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_net::panics::{catch, catch_async};
-use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking, yield_now};
+use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 use natterjack_net::timer::Timer;
 use natterjack_subject::effort;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use self::consumer_creation::CreationQueue;

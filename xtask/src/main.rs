@@ -14,7 +14,6 @@ mod dist;
 mod examples;
 mod failures;
 mod fuzz;
-mod link_order;
 mod outcome;
 mod report;
 mod sim;
@@ -62,8 +61,6 @@ enum Task {
     Conformance(conformance::Arguments),
     /// Speed of our server beside nats-server
     Bench(bench::Arguments),
-    /// Record the functions that an idle server runs, for the linker
-    LinkOrder(link_order::Arguments),
     /// Write the generated sources again
     Codegen {
         /// Only say whether they are up to date
@@ -111,7 +108,6 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,
         Task::Conformance(arguments) => conformance::run(&workspace, arguments)?,
         Task::Bench(arguments) => bench::bench(&workspace, arguments)?,
-        Task::LinkOrder(arguments) => link_order::run(&workspace, arguments)?,
         Task::Codegen { check } => codegen::run(&workspace, *check)?,
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,

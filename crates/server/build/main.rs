@@ -3,9 +3,7 @@
 #![expect(clippy::print_stdout, reason = "cargo reads its instructions from there")]
 
 mod commit;
-mod link_order;
 
-fn main() -> std::io::Result<()> {
+fn main() {
     commit::export();
-    link_order::apply()
 }

@@ -170,7 +170,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             voting: Arc::clone(&voting),
             storage: Arc::clone(&storage),
             tail: Arc::clone(&tail),
-            deferred_flush: Arc::default(),
             reporter: Arc::clone(&reporter),
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
@@ -184,7 +183,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             purged: Arc::clone(&purged),
             min_matched: Arc::clone(&min_matched),
             lazy_replication: Arc::clone(&lazy_replication),
-            deferred_flush: Arc::clone(&log.deferred_flush),
             recovering_peers: Arc::clone(&recovering_peers),
             reporter: Arc::clone(&reporter),
         };

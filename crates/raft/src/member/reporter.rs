@@ -253,12 +253,6 @@ impl Reporter {
         read(self.me, &self.state.lock().applied_state.members)
     }
 
-    /// Whether this member leads, and is not a quorum by itself in the applied membership.
-    pub(super) fn needs_follower(&self) -> bool {
-        let state = self.state.lock();
-        state.leader_term.is_some() && !state.applied_state.members.has_quorum(|id| id == self.me)
-    }
-
     /// Last entry that was reported as committed, or applied before the member started.
     pub(super) fn last_committed(&self) -> Option<LogIndex> {
         let state = self.state.lock();

@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 use super::body::{Body, Position, ServerId, Vote};
 use super::tail::Tail;
 use crate::member::leadership::voter::SharedVoting;
-use crate::member::replication::deferred_flush::DeferredFlush;
 use crate::member::reporter::Reporter;
 use crate::member::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
 
@@ -126,7 +125,6 @@ async fn durably(write: impl FnOnce(Done)) -> io::Result<()> {
 pub(crate) struct RaftLog {
     pub(crate) storage: Arc<dyn LogStorage>,
     pub(crate) tail: Arc<Tail>,
-    pub(crate) deferred_flush: Arc<DeferredFlush>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) voting: Arc<SharedVoting>,
     pub(crate) me: ServerId,
@@ -215,7 +213,6 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
         let vote = Vote::from_raft(*vote);
         self.voting.lock().begin_sync(self.voting.now());
         self.reporter.voted(vote);
-        self.deferred_flush.release();
         let synced = durably(|done| self.storage.vote(vote, done)).await;
         // For the winner, the election lasts until the followers have learned the result.
         let is_election = vote.term > 0 && (!vote.committed || vote.server == self.me);
@@ -230,7 +227,6 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
     {
         let entries: Vec<_> = entries.into_iter().map(Record::from_raft).collect();
         let done = Box::new(move |result| callback.io_completed(result));
-        let done = self.deferred_flush.wrap(self.me, &entries, done);
         self.tail.append(entries, done);
         Ok(())
     }

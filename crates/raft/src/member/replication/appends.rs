@@ -31,7 +31,6 @@ use natterjack_store::EntryBody;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use openraft::{AsyncRuntime, Instant as _};
 
-use super::deferred_flush::RequestGuard;
 use super::lazy_replication;
 use super::network::{Channel, Connection, Transport};
 use crate::member::log::body::Body;
@@ -64,7 +63,6 @@ struct InFlight<Rt: AsyncRuntime> {
     last: Option<RaftLogId>,
     /// Whether its entries were delayed by lazy replication.
     was_delayed: bool,
-    _guard: Option<RequestGuard>,
 }
 
 /// The next request to send, and its delay.
@@ -328,10 +326,6 @@ where
             prev: request.prev_log_id,
             last: last_of(&request),
             was_delayed: is_lazy,
-            _guard: request
-                .entries
-                .last()
-                .map(|entry| self.connection.track_request(entry.log_id)),
         });
         Poll::Ready(())
     }
@@ -447,7 +441,6 @@ mod tests {
             min_matched: Arc::default(),
             purged: Arc::default(),
             lazy_replication: Arc::clone(lazy_replication),
-            deferred_flush: Arc::default(),
             recovering_peers: Arc::default(),
             reporter: Arc::new(Reporter::new(1, None, applied_state, Box::new(drop))),
             voting: SharedVoting::new::<TokioRuntime>(1, None),

@@ -2,7 +2,6 @@
 
 mod appends;
 mod catch_up;
-pub(super) mod deferred_flush;
 pub(super) mod lazy_replication;
 pub(super) mod network;
 pub(super) mod wire;

@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::appends::AppendPipeline;
-use super::deferred_flush::{DeferredFlush, RequestGuard};
 use super::lazy_replication::{LazyReplication, PendingAppend};
 use super::wire::{Append, Call, Reply, Request, RequestVote, Response, SnapshotRequired, TransferLeader};
 use crate::member::failover::RecoveringPeers;
@@ -88,7 +87,6 @@ pub(crate) struct Network<T> {
     /// Index of the last purged log entry; 0 until this member first purges.
     pub(crate) purged: Arc<AtomicU64>,
     pub(crate) lazy_replication: Arc<LazyReplication>,
-    pub(crate) deferred_flush: Arc<DeferredFlush>,
     pub(crate) recovering_peers: Arc<Mutex<RecoveringPeers>>,
     /// Provides the commit index, which is sent to followers too.
     pub(crate) reporter: Arc<Reporter>,
@@ -105,7 +103,6 @@ pub(crate) struct Connection<T> {
     min_matched: Arc<AtomicU64>,
     purged: Arc<AtomicU64>,
     lazy_replication: Arc<LazyReplication>,
-    deferred_flush: Arc<DeferredFlush>,
     recovering_peers: Arc<Mutex<RecoveringPeers>>,
     reporter: Arc<Reporter>,
     voting: Arc<SharedVoting>,
@@ -124,7 +121,6 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             min_matched: Arc::clone(&self.min_matched),
             purged: Arc::clone(&self.purged),
             lazy_replication: Arc::clone(&self.lazy_replication),
-            deferred_flush: Arc::clone(&self.deferred_flush),
             recovering_peers: Arc::clone(&self.recovering_peers),
             reporter: Arc::clone(&self.reporter),
             voting: Arc::clone(&self.voting),
@@ -183,12 +179,6 @@ impl<T: Transport> Connection<T> {
                 is_prompt,
             })
         })
-    }
-
-    /// Records that the entries up to `last` are in flight. See [`DeferredFlush`].
-    pub(super) fn track_request(&self, last: RaftLogId) -> RequestGuard {
-        self.deferred_flush
-            .track_request(Position::from_raft(last), self.reporter.needs_follower())
     }
 
     /// Whether the entry after `prev` is purged, so that replication cannot continue from there.

@@ -65,7 +65,7 @@ use log::tail::Tail;
 use machine::Machine;
 use proposer::{Proposal, Proposer, send};
 use recovery::Recovery;
-use replication::lazy_replication::LazyReplication;
+use replication::lazy_replication::{LazyReplication, Mode};
 use replication::network::Network;
 use reporter::Reporter;
 use types::MemberTypes;
@@ -111,6 +111,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     catch_up_to: AtomicU64,
     /// Whether a read has waited for a commit since the last entries arrived.
     has_waiting_reads: AtomicBool,
+    read_grant: Mutex<Option<replication::catch_up::ReadGrant>>,
     has_restarted: bool,
     fence: epoch::EpochFence,
 }
@@ -218,6 +219,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             failed_transfer_term: AtomicU64::new(0),
             has_leader_contact: AtomicBool::new(false),
             has_waiting_reads: AtomicBool::new(false),
+            read_grant: Mutex::default(),
             leader_commit: AtomicU64::new(0),
             catch_up_to: AtomicU64::new(u64::MAX),
         })
@@ -248,7 +250,14 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// late, several at once, and all followers apply them up to 50 ms late. That suits groups whose followers serve no
     /// reads. Off by default.
     pub fn set_lazy_replication(&self, is_enabled: bool) {
-        self.lazy_replication.set(is_enabled);
+        self.lazy_replication
+            .set(if is_enabled { Mode::Always } else { Mode::Never });
+    }
+
+    /// Enables lazy replication for as long as no follower serves reads. Followers check [`Self::read_floor`] first.
+    #[doc(hidden)]
+    pub fn set_lazy_until_read(&self) {
+        self.lazy_replication.set(Mode::UntilRead);
     }
 
     /// Whether this member holds the leader lease in `term`: a quorum has acknowledged it too recently to have elected

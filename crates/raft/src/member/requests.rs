@@ -47,7 +47,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             }
             Call::QueryLogEnd(_) => {
                 if self.reporter.leader_term().is_some() {
-                    // The caller may have missed the last entry or its commit.
+                    // The caller may have missed the last entry or its commit, and may be about to serve reads.
+                    self.lazy_replication.suspend(self.voter.voting.now());
                     self.act(ElectionAction::Beat);
                 }
                 let last = self.recovery.storage.extent().last;
@@ -87,6 +88,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reply: Some(reply),
             has_waiting_reads,
             is_recovering: self.is_recovering(),
+            asks_before_reads: self.lazy_replication.is_until_read(),
         };
         Ok(response.encode_to_vec().into())
     }
@@ -105,7 +107,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         if let Some(commit) = self.leader_commit() {
             self.catch_up_to.fetch_min(commit.0, Ordering::Relaxed);
         }
-        let may_defer = self.lazy_replication.is_enabled() && !has_waiting_reads;
+        let may_defer = self.lazy_replication.is_enabled(self.voter.voting.now(), true) && !has_waiting_reads;
         let reply = self.voter.append(request, may_defer).await;
         self.has_leader_contact.store(reply.is_ok(), Ordering::Relaxed);
         reply

@@ -400,7 +400,14 @@ impl SimReplica {
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.driver.purge_log(&mut self.group);
         // The server switches this with the stream's configuration and consumers. Any setting must be safe.
-        self.driver.member().set_lazy_replication(chance(80));
+        let member = Arc::clone(self.driver.member());
+        member.set_lazy_replication(chance(80));
+        if chance(25) {
+            member.set_lazy_until_read();
+            if chance(2) {
+                self.links.spawn(async move { member.prepare_reads().await });
+            }
+        }
         // Frequent checkpoints make a server that is down for seconds need entries which its peers have purged.
         if upkeep.wants_checkpoint || has_absences() && chance(25) {
             self.checkpoint();

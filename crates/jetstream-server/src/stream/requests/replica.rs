@@ -30,6 +30,8 @@ pub(crate) enum ReplicaRequest {
     },
     /// An attempt to renew the leader's lease has ended.
     LeaseRenewed,
+    /// A follower has asked its leader where the log ends.
+    ReadsPrepared,
     /// The digest for comparison with the peers.
     Digest(Reply<Option<ReplicaDigest>>),
     /// Runs a step, and replies once the resulting state is published.
@@ -48,6 +50,7 @@ impl ReplicaRequest {
             Self::Event(event) => task.on_raft_event(event),
             Self::ConsumerReport { from, report } => task.cx.group.on_report(from, &report, time::now()),
             Self::LeaseRenewed => task.on_lease_renewed(),
+            Self::ReadsPrepared => task.on_reads_prepared(),
             Self::Digest(reply) => reply.send(replica_digest(&task.cx)),
             Self::Drive(step, reply) => {
                 task.drive(step);

@@ -168,6 +168,12 @@ impl StreamTask {
         progress.update_lagging(&self.cx);
     }
 
+    /// Lets a follower's reads continue after the leader's answer.
+    pub(crate) fn on_reads_prepared(&mut self) {
+        self.reads.follower.on_prepared(&self.cx);
+        self.release_gets(natterjack_net::clock::mono());
+    }
+
     /// Releases the reads that a lease now covers, and renews it again for the others.
     pub(crate) fn on_lease_renewed(&mut self) {
         while let Some(read) = self.reads.lease.pop_confirmed(&self.cx) {

@@ -154,19 +154,23 @@ fn frees_full_member(cx: &mut StreamContext) -> bool {
     replication.driver.has_unsaved_deletion(&mut cx.group) && replication.absence() == Absence::DiskFull
 }
 
-/// Lets followers skip work that only reads need, unless they answer direct gets or serve consumers.
+/// Lets followers skip work that only reads need, unless they serve consumers or are answering direct gets.
 fn update_lazy_replication(cx: &mut StreamContext) {
     let Log::Member(replication) = &cx.log else {
         return;
     };
-    let config = cx.group.stream().config();
-    let followers_serve_reads =
-        config.allow_direct || config.mirror_direct || cx.stream.has_remote_consumers();
-    replication
-        .driver
-        .member()
-        .set_lazy_replication(!followers_serve_reads);
-    let is_unread = cx.is_follower && !followers_serve_reads && cx.group.consumers().is_empty();
+    let (member, config) = (replication.driver.member(), cx.group.stream().config());
+    let may_read = if cx.stream.has_remote_consumers() {
+        member.set_lazy_replication(false);
+        true
+    } else if config.allow_direct || config.mirror_direct {
+        member.set_lazy_until_read();
+        member.read_floor().is_some()
+    } else {
+        member.set_lazy_replication(true);
+        false
+    };
+    let is_unread = cx.is_follower && !may_read && cx.group.consumers().is_empty();
     cx.group.store().set_unread(is_unread);
 }
 

@@ -18,7 +18,6 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -68,7 +67,7 @@ struct InFlight<Rt: AsyncRuntime> {
 /// The next request to send, and its delay.
 struct Queued<Rt: AsyncRuntime> {
     request: AppendEntriesRequest<MemberTypes<Rt>>,
-    delay: Option<Pin<Box<Rt::Sleep>>>,
+    delay: Option<BoxFuture<'static, ()>>,
     /// Whether lazy replication delays, or has delayed, its entries.
     is_lazy: bool,
     /// The encoded request, once the delay is over.
@@ -198,7 +197,7 @@ where
                 };
                 self.queued = Some(Queued {
                     request,
-                    delay: delay.map(|delay| Box::pin(Rt::sleep(delay))),
+                    delay: delay.map(|delay| self.connection.delay::<Rt>(delay)),
                     is_lazy,
                     body: None,
                 });
@@ -347,7 +346,7 @@ mod tests {
     use crate::member::leadership::voter::SharedVoting;
     use crate::member::log::applied_state::AppliedState;
     use crate::member::log::body::{Members, Position, ServerId, Vote};
-    use crate::member::replication::lazy_replication::LazyReplication;
+    use crate::member::replication::lazy_replication::{LazyReplication, Mode};
     use crate::member::replication::network::Network;
     use crate::member::replication::wire::{Call, Reply, Request, Response};
     use crate::member::reporter::Reporter;
@@ -377,7 +376,7 @@ mod tests {
             let response = Response {
                 reply,
                 has_waiting_reads: self.has_waiting_reads,
-                is_recovering: false,
+                ..Response::default()
             };
             Ok(response.encode_to_vec().into())
         }
@@ -572,10 +571,14 @@ mod tests {
         }
     }
 
-    /// Two followers with lazy replication enabled, which have answered entry 1 promptly.
     async fn prompt_pair() -> (MockFollower, MockFollower) {
+        prompt_pair_in(Mode::Always).await
+    }
+
+    /// Two followers that have answered entry 1 promptly.
+    async fn prompt_pair_in(mode: Mode) -> (MockFollower, MockFollower) {
         let lazy_replication = Arc::<LazyReplication>::default();
-        lazy_replication.set(true);
+        lazy_replication.set(mode);
         let mut pair = (
             connect_follower_as(2, &lazy_replication).await,
             connect_follower_as(3, &lazy_replication).await,
@@ -601,6 +604,13 @@ mod tests {
         assert_eq!(lazy.acknowledge().await, Some(id(3)));
         assert_eq!(first.submit(messages(4, 20)).await, Some(4));
         assert_eq!(lazy.submit(messages(4, 20)).await, Some(4), "the first is slow");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_earlier_version_that_may_serve_reads_is_never_delayed() {
+        let (mut first, mut second) = prompt_pair_in(Mode::UntilRead).await;
+        assert_eq!(first.submit(messages(2, 20)).await, Some(2));
+        assert_eq!(second.submit(messages(2, 20)).await, Some(2));
     }
 
     #[tokio::test(start_paused = true)]
@@ -688,7 +698,7 @@ mod tests {
     async fn a_commit_update_waits_longer_for_a_slow_follower_that_serves_no_reads() {
         for is_lazy in [false, true] {
             let lazy_replication = Arc::<LazyReplication>::default();
-            lazy_replication.set(is_lazy);
+            lazy_replication.set(if is_lazy { Mode::Always } else { Mode::Never });
             let mut follower = connect_follower_as(2, &lazy_replication).await;
             assert_eq!(follower.submit(messages(1, 1)).await, Some(1));
             assert!(timeout(BUSY_TIMEOUT / 5, follower.results.recv()).await.is_err());

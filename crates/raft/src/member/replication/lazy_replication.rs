@@ -2,12 +2,17 @@
 //! and one sync. A commit still waits for the same number of disks, and competes with less other work for CPU and I/O.
 //!
 //! If a needed follower fails, a commit waits for the delay once. That follower then stops counting as prompt.
+//!
+//! Where followers may serve reads, one that is about to does so only after it has asked the leader where its log ends.
+//! That suspends lazy replication for a while (see `catch_up`).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 
 use crate::member::log::body::{Members, ServerId};
 use crate::member::types::RaftLogId;
@@ -20,6 +25,18 @@ const DELAY_MAX: Duration = Duration::from_millis(50);
 const MERGE_FACTOR: u32 = 32;
 /// Timeout for an expected response or entry, as a multiple of the response time.
 const OVERDUE_FACTOR: u32 = 8;
+
+/// How long a follower's question suspends [`Mode::UntilRead`].
+pub(super) const SUSPENSION: Duration = Duration::from_secs(10);
+
+/// When replication is lazy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Mode {
+    #[default]
+    Never,
+    UntilRead,
+    Always,
+}
 
 /// Returns how long entries may wait while followers that respond within `response_time` commit them.
 fn merge_delay(response_time: Duration) -> Duration {
@@ -38,20 +55,42 @@ struct Sent {
     response_time: Duration,
 }
 
-/// Shared by all connections of a leader.
+/// Shared by a member and its connections.
 #[derive(Debug, Default)]
 pub(crate) struct LazyReplication {
-    is_enabled: AtomicBool,
+    /// The mode, and the end of its suspension on the member's clock.
+    mode: Mutex<(Mode, Duration)>,
+    suspended: Arc<Notify>,
     prompt: Mutex<BTreeMap<ServerId, Sent>>,
 }
 
 impl LazyReplication {
-    pub(crate) fn set(&self, is_enabled: bool) {
-        self.is_enabled.store(is_enabled, Ordering::Relaxed);
+    pub(crate) fn set(&self, mode: Mode) {
+        self.mode.lock().0 = mode;
     }
 
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::Relaxed)
+    pub(crate) fn is_until_read(&self) -> bool {
+        self.mode.lock().0 == Mode::UntilRead
+    }
+
+    /// Whether a follower may lag at `now`. Earlier versions read without asking, and do not say `asks_before_reads`.
+    pub(crate) fn is_enabled(&self, now: Duration, asks_before_reads: bool) -> bool {
+        match *self.mode.lock() {
+            (Mode::Never, _) => false,
+            (Mode::UntilRead, suspended_until) => asks_before_reads && now >= suspended_until,
+            (Mode::Always, _) => true,
+        }
+    }
+
+    /// Suspends [`Mode::UntilRead`], and ends the current delays.
+    pub(crate) fn suspend(&self, now: Duration) {
+        self.mode.lock().1 = now + SUSPENSION;
+        self.suspended.notify_waiters();
+    }
+
+    /// Completes at the next [`Self::suspend`].
+    pub(super) fn next_suspension(&self) -> OwnedNotified {
+        Arc::clone(&self.suspended).notified_owned()
     }
 
     /// Returns a delay for `append` if its entries were already sent to prompt followers that form a quorum with the

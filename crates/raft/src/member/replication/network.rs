@@ -109,6 +109,8 @@ pub(crate) struct Connection<T> {
     conflicts: Arc<AtomicU64>,
     /// Whether the member's last response reported reads that wait for commits.
     has_waiting_reads: Arc<AtomicBool>,
+    /// As the member's last response said.
+    asks_before_reads: Arc<AtomicBool>,
 }
 
 impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Network<T> {
@@ -126,6 +128,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             voting: Arc::clone(&self.voting),
             conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
             has_waiting_reads: Arc::default(),
+            asks_before_reads: Arc::default(),
         }
     }
 }
@@ -146,6 +149,8 @@ impl<T: Transport> Connection<T> {
         let response = Response::decode(encoded).map_err(io::Error::other)?;
         self.has_waiting_reads
             .store(response.has_waiting_reads, Ordering::Relaxed);
+        self.asks_before_reads
+            .store(response.asks_before_reads, Ordering::Relaxed);
         self.recovering_peers
             .lock()
             .record(self.to, response.is_recovering);
@@ -159,7 +164,15 @@ impl<T: Transport> Connection<T> {
     }
 
     pub(super) fn is_lazy_enabled(&self) -> bool {
-        self.lazy_replication.is_enabled()
+        let asks_before_reads = self.asks_before_reads.load(Ordering::Relaxed);
+        self.lazy_replication
+            .is_enabled(self.voting.now(), asks_before_reads)
+    }
+
+    /// Completes after `delay`, or when lazy replication is suspended.
+    pub(super) fn delay<Rt: AsyncRuntime>(&self, delay: Duration) -> BoxFuture<'static, ()> {
+        let first = Rt::select2(Rt::sleep(delay), self.lazy_replication.next_suspension());
+        first.map(drop).boxed()
     }
 
     /// Returns how long the entries up to `last` may be delayed for this follower. See [`LazyReplication::delay`].

@@ -233,6 +233,9 @@ pub(crate) struct Response {
     /// Whether the sender is recovering. Earlier versions never set it.
     #[prost(bool, tag = "17")]
     pub(crate) is_recovering: bool,
+    /// Whether the sender asks the leader before it serves reads. Earlier versions never set it.
+    #[prost(bool, tag = "18")]
+    pub(crate) asks_before_reads: bool,
 }
 
 impl From<Reply> for Response {

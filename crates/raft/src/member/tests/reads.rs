@@ -1,5 +1,6 @@
 //! Tests that leaders and followers know when their state may be stale.
 
+use super::world::Disk as _;
 use super::*;
 
 #[test]
@@ -48,5 +49,66 @@ fn a_lease_ends_before_another_member_leads() {
         assert!(!member.has_lease(term));
         member.renew_lease().await;
         assert!(!member.has_lease(term));
+    });
+}
+
+/// Commits a burst, and returns a follower that lacks its last entry, with that entry.
+async fn lagging_follower(world: &World<Recorder>, leader: ServerId) -> Option<(ServerId, LogIndex)> {
+    for _ in 0..30 {
+        world.publish(leader, b"x").unwrap().await.unwrap().unwrap();
+    }
+    let last = world.publish(leader, b"x").unwrap().await.unwrap().unwrap();
+    // Longer than a request travels.
+    sleep(ms(2)).await;
+    let lacks = |id: &ServerId| world.member(*id).unwrap().last().unwrap().index < last;
+    ALL.into_iter().find(lacks).map(|id| (id, last))
+}
+
+#[test]
+fn replication_is_lazy_until_a_follower_prepares_to_read() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.set_steady_latency(Duration::from_micros(400));
+        for id in ALL {
+            world.member(id).unwrap().set_lazy_until_read();
+            world.disk(id).set_latency(Some(Duration::from_micros(100)));
+        }
+        world.await_agreement().await;
+        let leader = world.leader().await;
+        for _ in 0..2 {
+            sleep(ms(11_000)).await;
+            let (follower, acknowledged) = lagging_follower(&world, leader).await.unwrap();
+            let member = world.member(follower).unwrap();
+            assert_eq!(member.read_floor(), None);
+            member.prepare_reads().await;
+            assert_eq!(member.read_floor(), Some(acknowledged));
+            sleep(ms(8)).await;
+            assert_eq!(
+                member.applied_state().at.unwrap().index,
+                acknowledged,
+                "the delay has ended"
+            );
+            for _ in 0..10 {
+                assert_eq!(lagging_follower(&world, leader).await, None);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_follower_reads_without_its_leader_and_asks_the_next_one_again() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
+        let leader = world.leader().await;
+        let followers = [1 + leader % 3, 1 + (leader + 1) % 3].map(|id| world.member(id).unwrap());
+        world.power_cut(leader).await;
+        for member in &followers {
+            member.set_lazy_until_read();
+            member.prepare_reads().await;
+            assert_eq!(member.read_floor(), Some(LogIndex(0)));
+        }
+        world.publish_until_committed(b"new term").await;
+        assert!(followers.iter().any(|member| member.read_floor().is_none()));
     });
 }

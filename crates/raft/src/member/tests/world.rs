@@ -95,6 +95,8 @@ struct Shared<A: App> {
     cut: Mutex<BTreeSet<(ServerId, ServerId)>>,
     /// Additional one-way latency of each message.
     link_latency: Mutex<Duration>,
+    /// Upper bound of the random part of that latency, in microseconds.
+    jitter_us: Mutex<u64>,
     is_lazy: Mutex<bool>,
 }
 
@@ -124,7 +126,8 @@ impl<A: App> Clone for SimTransport<A> {
 impl<A: App> SimTransport<A> {
     async fn transmit(&self, from: ServerId, to: ServerId) -> io::Result<Server<A>> {
         let link_latency = *self.world.0.link_latency.lock();
-        sleep(link_latency + Duration::from_micros(100 + random(1400))).await;
+        let jitter_us = *self.world.0.jitter_us.lock();
+        sleep(link_latency + Duration::from_micros(100 + random(jitter_us))).await;
         if self.world.is_cut(from, to) {
             // The message is dropped, and the call times out.
             sleep(ms(300)).await;
@@ -153,6 +156,7 @@ impl<A: App> World<A> {
             disks: disks.collect(),
             cut: Mutex::default(),
             link_latency: Mutex::default(),
+            jitter_us: Mutex::new(1400),
             is_lazy: Mutex::default(),
         }))
     }
@@ -267,6 +271,12 @@ impl<A: App> World<A> {
     /// Delays every message by `one_way`.
     pub(super) fn set_link_latency(&self, one_way: Duration) {
         *self.0.link_latency.lock() = one_way;
+    }
+
+    /// Delays every message by the same time, so that none overtakes another.
+    pub(super) fn set_steady_latency(&self, one_way: Duration) {
+        self.set_link_latency(one_way);
+        *self.0.jitter_us.lock() = 1;
     }
 
     /// Enables lazy replication, also for members that start later.

@@ -2,19 +2,25 @@
 //!
 //! A client may have the leader's ack before a follower learns of the commit. So a follower defers each get until it
 //! has applied all entries that it knew of when the get arrived. It subscribes to direct gets only once it has caught
-//! up, and unsubscribes when it falls behind.
+//! up, and unsubscribes when it falls behind. While nobody reads, the leader may send entries late, so the first get
+//! also waits for its answer on where the log ends.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use natterjack_net::clock;
 use natterjack_store::LogIndex;
 
 use super::Read;
+use crate::stream::requests::ReplicaRequest;
 use crate::stream::task::Log;
 use crate::stream::task::context::StreamContext;
 
 /// How long a get is deferred at most. Without a quorum the last entries are never committed.
 const DEFER_TIMEOUT_NS: u64 = 50_000_000;
+
+/// The entry of a read that waits for the leader's answer.
+const UNKNOWN: LogIndex = LogIndex(u64::MAX);
 
 /// A read that waits for a log entry to be applied.
 struct DeferredGet {
@@ -25,21 +31,47 @@ struct DeferredGet {
 
 /// The reads that a follower has deferred, oldest first.
 #[derive(Default)]
-pub(crate) struct DeferredGets(VecDeque<DeferredGet>);
+pub(crate) struct DeferredGets {
+    queue: VecDeque<DeferredGet>,
+    is_asking_leader: bool,
+}
 
 impl DeferredGets {
     /// When the oldest read times out and is answered anyway.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
-        self.0.front().map(|deferred| deferred.deadline_ns)
+        self.queue.front().map(|deferred| deferred.deadline_ns)
     }
 
     /// Defers `read` until this replica has applied every entry that the client may know of, or returns it.
     pub(super) fn defer_until_current(&mut self, cx: &StreamContext, read: Read) -> Option<Read> {
-        let last = match &cx.log {
-            Log::Member(replication) if cx.is_follower => replication.driver.last_known(),
-            _ => None,
+        let Some(last) = last_known(cx) else {
+            self.ask_leader(cx);
+            return self.defer(cx, Some(UNKNOWN), read);
         };
-        self.defer(cx, last, read)
+        self.defer(cx, Some(last), read)
+    }
+
+    fn ask_leader(&mut self, cx: &StreamContext) {
+        if let Log::Member(replication) = &cx.log
+            && !std::mem::replace(&mut self.is_asking_leader, true)
+        {
+            let (member, stream) = (Arc::clone(replication.driver.member()), Arc::clone(&cx.stream));
+            tokio::spawn(async move {
+                member.prepare_reads().await;
+                stream.send(ReplicaRequest::ReadsPrepared);
+            });
+        }
+    }
+
+    /// Sets the entry of the reads that have waited for the leader's answer, or asks a new leader.
+    pub(super) fn on_prepared(&mut self, cx: &StreamContext) {
+        self.is_asking_leader = false;
+        let mut waiting = self.queue.iter_mut().filter(|deferred| deferred.entry == UNKNOWN);
+        match last_known(cx) {
+            Some(last) => waiting.for_each(|deferred| deferred.entry = last),
+            None if waiting.next().is_some() => self.ask_leader(cx),
+            None => {}
+        }
     }
 
     /// Defers `read` until a follower has applied `entry`, or returns it. A leader does not wait.
@@ -54,7 +86,7 @@ impl DeferredGets {
         let Some(entry) = awaited else {
             return Some(read);
         };
-        self.0.push_back(DeferredGet {
+        self.queue.push_back(DeferredGet {
             entry,
             deadline_ns: clock::mono() + DEFER_TIMEOUT_NS,
             read,
@@ -66,9 +98,20 @@ impl DeferredGets {
     pub(super) fn pop_due(&mut self, progress: &mut Progress, now_ns: u64) -> Option<Read> {
         let is_due =
             |deferred: &mut DeferredGet| deferred.entry <= progress.applied || deferred.deadline_ns <= now_ns;
-        let deferred = self.0.pop_front_if(is_due)?;
+        let deferred = self.queue.pop_front_if(is_due)?;
         progress.has_timed_out |= deferred.entry > progress.applied;
         Some(deferred.read)
+    }
+}
+
+/// The last entry that a follower must apply before a read, or `None` if it has to ask its leader.
+fn last_known(cx: &StreamContext) -> Option<LogIndex> {
+    match &cx.log {
+        Log::Member(replication) if cx.is_follower => {
+            let floor = replication.driver.member().read_floor()?;
+            Some(floor.max(replication.driver.last_known().unwrap_or(floor)))
+        }
+        _ => Some(LogIndex(0)),
     }
 }
 

@@ -7,9 +7,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{LogId, LogIndex, Seq};
 
-use crate::archive::Packer;
 use crate::consumer::Consumers;
-use crate::filestore::{Block, Layout};
 use crate::meta::{Assigned, Meta, Registry};
 use crate::source::{Next, RemoteSource};
 use crate::usage::Usage;
@@ -24,9 +22,6 @@ pub use crate::consumer::ChangeKind as How;
 /// Former name of [`SendResult`](crate::effect::SendResult).
 #[deprecated(note = "renamed to `SendResult`")]
 pub use crate::effect::SendResult as Handed;
-/// Former name of [`Checksums`](crate::filestore::Checksums).
-#[deprecated(note = "renamed to `Checksums`")]
-pub use crate::filestore::Checksums as Sums;
 /// Former name of [`SourceEvent`](crate::source::SourceEvent).
 #[deprecated(note = "renamed to `SourceEvent`")]
 pub use crate::source::SourceEvent as Arrived;
@@ -82,15 +77,6 @@ pub type Ask = crate::source::PageRequest;
 #[deprecated(note = "renamed to `INITIAL_LOG_ID`")]
 pub const FOUNDED: LogId = crate::consumer::INITIAL_LOG_ID;
 
-impl Packer {
-    /// Former name of [`Self::resume`].
-    #[deprecated(note = "renamed to `resume`")]
-    #[must_use]
-    pub fn behind() -> Self {
-        Self::resume()
-    }
-}
-
 impl BatchLimits {
     /// Former name of [`Self::with_open_limits`].
     #[deprecated(note = "renamed to `with_open_limits`")]
@@ -118,14 +104,6 @@ impl Consumers {
     #[must_use]
     pub fn shown(&self) -> usize {
         self.listed_count()
-    }
-}
-
-impl Layout {
-    /// Former name of [`Self::scan_block`].
-    #[deprecated(note = "renamed to `scan_block`")]
-    pub fn look(&mut self, block: &Block) {
-        self.scan_block(block);
     }
 }
 

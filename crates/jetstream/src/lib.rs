@@ -8,7 +8,6 @@
 #![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 
 pub mod allowance;
-pub mod archive;
 pub mod batching;
 pub mod clock;
 pub mod command;
@@ -17,8 +16,6 @@ pub mod consumer;
 pub mod direct;
 pub mod effect;
 pub mod environment;
-#[expect(clippy::arithmetic_side_effects, reason = "applies no entry, and is fuzzed")]
-pub mod filestore;
 mod group;
 pub mod limits;
 pub mod meta;
@@ -29,6 +26,9 @@ pub mod stream;
 #[cfg(test)]
 mod transcript;
 pub mod usage;
+
+#[doc(inline)]
+pub use natterjack_formats::{archive, filestore};
 
 pub use allowance::Allowances;
 pub use batching::BatchLimits;

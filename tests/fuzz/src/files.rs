@@ -7,6 +7,7 @@ use std::io::{Read as _, Write as _};
 use natterjack_jetstream::Now;
 use natterjack_jetstream::archive::{CONSUMERS, Packer, STATE, Unpacker};
 use natterjack_jetstream::consumer::Consumers;
+use natterjack_jetstream::consumer::archived;
 use natterjack_jetstream::filestore::{
     Block, Checksums, ConsumerMeta, ConsumerState, Found, Index, Keys, Layout, SourcesState, StreamMeta, Walk,
 };
@@ -85,7 +86,7 @@ pub(crate) fn backup_seeds(seeds: &mut Seeds) {
             format!("{CONSUMERS}C").as_bytes(),
             (1, 0),
             &[],
-            &meta.archived(&state, NOW),
+            &archived(&meta, &state, NOW),
         );
         packer.add(b"a.b", (2, 1), b"NATS/1.0\r\nA: b\r\n\r\n", b"payload");
         let archive = packer.finish();
@@ -157,7 +158,7 @@ impl StreamFiles {
         let Ok(layout) = walk.end(&mut found);
         if let Some(state) = ConsumerState::read(&self.consumer_state) {
             let meta = ConsumerMeta::read(&self.consumer_meta).unwrap_or_default();
-            let _unused = (state.write(), meta.archived(&state, NOW));
+            let _unused = (state.write(), archived(&meta, &state, NOW));
             let _unused = Consumers::default().from_files(meta, &state, layout.last_seq());
         }
     }

@@ -20,9 +20,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/mqtt", &["subject"]),
     ("crates/ordering", &["jsapi", "store", "subject"]),
     ("crates/cron", &["jsapi"]),
+    ("crates/formats", &["jsapi"]),
     (
         "crates/jetstream",
-        &["cron", "jsapi", "ordering", "store", "subject"],
+        &["cron", "formats", "jsapi", "ordering", "store", "subject"],
     ),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
@@ -91,7 +92,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "crates/cli",
-        &["client", "jsapi", "jetstream", "auth", "config", "subject"],
+        &["client", "formats", "jsapi", "auth", "config", "subject"],
     ),
     ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),
     ("xtask", &["launcher"]),

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE, Unpacker};
+use natterjack_formats::archive::{CONSUMERS, Entry, Packer, STATE, Unpacker};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
 
 use anyhow::bail;
-use natterjack_jetstream::archive::Entry;
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::{GoTime, headers as known};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Decides which messages of a backup an edit keeps.
 
 use anyhow::{Context as _, bail};
-use natterjack_jetstream::archive::Entry;
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::GoTime;
 use regex::bytes::Regex;
 

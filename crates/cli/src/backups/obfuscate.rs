@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::BASE32HEX_NOPAD;
-use natterjack_jetstream::archive::{CONSUMERS, Entry};
+use natterjack_formats::archive::{CONSUMERS, Entry};
 use natterjack_jsapi::headers as known;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
-use natterjack_jetstream::archive::Entry;
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_client::server::ServerBuilder;
 use natterjack_client::{Client, Server};
-use natterjack_jetstream::limits::REPLICAS_MAX;
 use natterjack_jsapi::errors;
 use natterjack_subject::names::nuid;
 use serde_json::json;
@@ -16,6 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::session::{self, Session};
 use crate::view::outln;
 
+/// The most replicas that a server allows.
+const REPLICAS_MAX: i64 = 5;
 /// Maximum cluster size.
 const SERVERS_MAX: u64 = 9;
 /// Maximum attempts to start a cluster on free ports.

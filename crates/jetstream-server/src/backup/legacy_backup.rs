@@ -7,6 +7,7 @@ use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Component, Path};
 
 use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE, s2};
+use natterjack_jetstream::consumer::archived;
 use natterjack_jetstream::filestore::{Keys, StreamMeta};
 use natterjack_jetstream::restore::no_room;
 use natterjack_jsapi::json::GoJson as _;
@@ -237,7 +238,7 @@ fn pack(files: &Path, archive: &Path) -> Result<(), ConvertError> {
             name.as_bytes(),
             (now.wall_ns, 0),
             &[],
-            &meta.archived(&state, now),
+            &archived(&meta, &state, now),
         );
     }
     Ok(out.write_all(&packer.finish())?)

@@ -1,5 +1,6 @@
 //! Progress in one origin of a mirror or source, and the next request to it. The driver carries requests and pages.
 
+pub use natterjack_formats::filestore::Position;
 use natterjack_jsapi::stream::{ApiErrorJson, SourceInfo, StreamSource};
 use natterjack_jsapi::{ApiError, Nanos, errors};
 use natterjack_store::{Message, Seq};
@@ -79,15 +80,6 @@ pub struct Page {
     pub messages: Vec<Message>,
     /// Number of pending messages.
     pub pending: u64,
-}
-
-/// Progress in an origin.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Position {
-    /// Last origin sequence that was copied or skipped.
-    pub seq: u64,
-    /// Identity of the origin.
-    pub identity: String,
 }
 
 /// State of one origin.

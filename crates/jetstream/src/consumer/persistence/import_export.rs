@@ -294,13 +294,10 @@ impl DecodedConsumer {
     }
 }
 
-impl ConsumerMeta {
-    /// The archive entry of this consumer with `state`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn archived(&self, state: &ConsumerState, now: Now) -> Vec<u8> {
-        encode(&from_file(state, &self.config), &self.config, now)
-    }
+/// The archive entry of the consumer `meta` with `state`.
+#[must_use]
+pub fn archived(meta: &ConsumerMeta, state: &ConsumerState, now: Now) -> Vec<u8> {
+    encode(&from_file(state, &meta.config), &meta.config, now)
 }
 
 impl Consumers {

@@ -9,16 +9,24 @@
 use std::collections::BTreeMap;
 
 use super::fields::{Fields, put_uvarint};
-use crate::source::Position;
 
 const VERSION: u8 = 1;
+
+/// Progress in an origin.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Position {
+    /// Last origin sequence that was copied or skipped.
+    pub seq: u64,
+    /// Identity of the origin.
+    pub identity: String,
+}
 
 /// Positions of a stream in its sources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourcesState {
     /// The stream's next sequence when the file was written. After a crash the stream may have later messages.
     pub next_seq: u64,
-    /// Positions, by the [index name](crate::source::index_name) of the source.
+    /// Positions, by the index name of the source.
     pub positions: BTreeMap<String, Position>,
 }
 

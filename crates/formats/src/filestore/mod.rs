@@ -30,7 +30,7 @@ pub use cipher::{FileKey, Keys};
 pub use consumer::{ConsumerState, Delivery, Sequences};
 pub use index::{Index, IndexedBlock, Removed};
 pub use meta::{ConsumerMeta, StreamMeta};
-pub use sources::SourcesState;
+pub use sources::{Position, SourcesState};
 pub use walk::{Found, Layout, Walk};
 pub use write::BlockWriter;
 

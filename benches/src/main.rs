@@ -72,7 +72,7 @@ fn run(program: &Program, case: &Case, load: &Load) -> Result<Sample> {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     // The workspace enables two providers, so rustls cannot choose one by itself.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let load = Load {
         span: Duration::from_secs_f64(arguments.seconds.clamp(0.05, 600.0)),
         subjects: arguments.subjects,

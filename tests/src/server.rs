@@ -66,7 +66,7 @@ impl Server {
     /// As [`Server::start`].
     pub async fn launch(options: Options) -> Outcome<Self> {
         // The workspace enables two providers, so rustls cannot choose one for async-nats. Only the first call counts.
-        drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
+        drop(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default());
         let one_thread = ("TOKIO_WORKER_THREADS".to_owned(), "1".to_owned());
         let launcher = Launcher {
             args: options.args,

@@ -21,11 +21,10 @@ pub(crate) const MUSL: &str = "aarch64-unknown-linux-musl";
 /// Every library is a dependency of one of these.
 const PACKAGES: [&str; 4] = ["-p", "natterjack-server", "-p", "natterjack-cli"];
 /// Packages whose build scripts are replaced, with the `cfg`s that those would set.
-const C_LIBRARIES: [(&str, &[&str]); 4] = [
+const C_LIBRARIES: [(&str, &[&str]); 3] = [
     ("aws-lc-sys", &["universal", "aws_lc_has_native_private_seed"]),
     ("aws-lc-rs", &[]),
     ("libmimalloc-sys", &[]),
-    ("ring", &[]),
 ];
 
 /// Checks `targets`; warnings are errors. Builds in a folder of its own, so it can run beside other cargo commands.

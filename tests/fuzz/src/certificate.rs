@@ -39,7 +39,7 @@ impl SignatureVerificationAlgorithm for AlwaysValid {
 }
 
 static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let all = &mut provider.signature_verification_algorithms.all;
     let lenient = all
         .iter()

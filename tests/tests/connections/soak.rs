@@ -6,7 +6,7 @@ use natterjack_tests::{
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 const QUIET: &str = r#"{"verbose":false}"#;

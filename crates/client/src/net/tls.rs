@@ -6,10 +6,7 @@ use std::sync::Arc;
 
 use natterjack_tls::Verifier;
 use parking_lot::Mutex;
-#[cfg(feature = "aws-lc-rs")]
-use rustls::crypto::aws_lc_rs::default_provider;
-#[cfg(not(feature = "aws-lc-rs"))]
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -61,12 +58,25 @@ fn handshake_error(error: &std::io::Error) -> String {
     }
 }
 
+const NO_PROVIDER: &str =
+    "no crypto provider: enable the feature `ring` or `aws-lc-rs`, or install one in rustls";
+
+/// The provider that the features select, or else the one that the program has installed.
+fn provider() -> Option<Arc<CryptoProvider>> {
+    #[cfg(feature = "aws-lc-rs")]
+    return Some(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+    return Some(Arc::new(rustls::crypto::ring::default_provider()));
+    #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
+    CryptoProvider::get_default().cloned()
+}
+
 impl TlsOptions {
     fn config(&self) -> Result<Arc<ClientConfig>, ConnectError> {
         if let Some(config) = &self.config {
             return Ok(Arc::clone(config));
         }
-        let provider = Arc::new(default_provider());
+        let provider = provider().ok_or_else(|| ConnectError::Tls(NO_PROVIDER.into()))?;
         let mut verifier = Verifier::new(&provider);
         for certificate in rustls_native_certs::load_native_certs().certs {
             // Skip invalid system certificates, so that the others can still be used.

@@ -42,7 +42,7 @@ pub fn run_server(config: &str) -> Server {
 #[must_use]
 pub fn run_server_with_port(config: &str, port: Option<&str>) -> Server {
     // The workspace enables two providers, so rustls cannot choose one for the client by itself.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let mut launcher = Launcher::new(program());
     launcher.port = Some(port.map_or(-1, |port| port.parse().expect("a port number")));
     // The configuration file decides whether JetStream is on.

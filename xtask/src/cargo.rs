@@ -12,6 +12,14 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
 
+/// Selects all packages. Without the client's default feature, their dependencies have the features of a plain build of the
+/// server or the CLI, so that nothing is compiled twice (`crates/features`).
+pub(crate) const WORKSPACE: [&str; 3] = [
+    "--workspace",
+    "--no-default-features",
+    "--features=natterjack-server/default",
+];
+
 /// `cargo fmt` over all packages, changing nothing.
 pub(crate) fn fmt(workspace: &Workspace) -> Result<Outcome> {
     cargo(workspace, &["fmt", "--all", "--check"])
@@ -58,7 +66,7 @@ pub(crate) fn server(workspace: &Workspace) -> Result<PathBuf> {
     Ok(workspace.server())
 }
 
-/// Builds a program from the libraries that `cargo test --workspace` uses, so that none is compiled twice. Cargo turns
+/// Builds a program from the libraries that the tests use, so that none is compiled twice. Cargo turns
 /// the features of dev-dependencies on only if it builds a test or an example, hence the small example.
 pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> {
     // Build each program once per run: another call of cargo would wait for clippy's lock on the target directory.
@@ -68,14 +76,10 @@ pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> 
         return Ok(());
     }
     let arguments = [
-        "build",
-        "-q",
-        "--workspace",
-        "--bin",
-        program,
-        "--example",
-        "replicated",
-    ];
+        &["build", "-q", "--bin", program, "--example", "replicated"],
+        &WORKSPACE[..],
+    ]
+    .concat();
     ensure!(
         cargo(workspace, &arguments)?.is_success(),
         "{program} does not build"
@@ -87,7 +91,12 @@ pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> 
 /// Runs the examples in doc comments, and builds those in `examples`.
 pub(crate) fn doc_tests(workspace: &Workspace) -> Result<Outcome> {
     // `--doc` would also build the libraries that have `doctest = false`. Only the names of doc tests contain `(line`.
-    let arguments = ["test", "-q", "--workspace", "--no-fail-fast", "--", "(line"];
+    let arguments = [
+        &["test", "-q"],
+        &WORKSPACE[..],
+        &["--no-fail-fast", "--", "(line"],
+    ]
+    .concat();
     let outcome = counted(&mut child::command(workspace, "cargo", &arguments))?;
     ensure!(outcome.passed + outcome.failed > 0, "no doc test ran");
     Ok(outcome)

@@ -100,8 +100,9 @@ fn build(workspace: &Workspace, tests: &Path, names: &[String]) -> Result<PathBu
     }
     say("building the test files of async-nats");
     let format = "--message-format=json-render-diagnostics";
-    let arguments = ["test", "-q", "--workspace", "--test", TARGET, "--no-run", format];
+    let arguments = ["test", "-q", "--test", TARGET, "--no-run", format];
     let output = child::command(workspace, "cargo", &arguments)
+        .args(crate::cargo::WORKSPACE)
         .env("ASYNC_NATS_MODULES", list)
         .stderr(Stdio::inherit())
         .output()

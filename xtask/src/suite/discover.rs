@@ -66,11 +66,8 @@ pub(super) struct Test {
 /// Builds the test programs that `selection` needs and returns their tests, sorted by label.
 pub(super) fn tests(workspace: &Workspace, selection: Selection) -> Result<Vec<Test>> {
     let format = "--message-format=json-render-diagnostics";
-    let mut build = child::command(
-        workspace,
-        "cargo",
-        &["test", "--workspace", "--tests", "--no-run", format],
-    );
+    let mut build = child::command(workspace, "cargo", &["test", "--tests", "--no-run", format]);
+    build.args(crate::cargo::WORKSPACE);
     if selection == Selection::Default {
         build.args(["--exclude", SIMULATION.0]);
     }

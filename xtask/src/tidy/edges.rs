@@ -29,6 +29,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/raft", &["store", "jetstream", "subject"]),
     ("crates/raft/null-histogram", &[]),
     ("crates/runtime", &[]),
+    ("crates/features", &[]),
     (
         "crates/cluster",
         &["jsapi", "subject", "store", "jetstream", "raft", "runtime"],
@@ -77,6 +78,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "peers",
             "frontend",
             "console",
+            "features",
             "broker",
             "net",
             "raft",
@@ -92,7 +94,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "crates/cli",
-        &["client", "formats", "jsapi", "auth", "config", "subject"],
+        &[
+            "client", "features", "formats", "jsapi", "auth", "config", "subject",
+        ],
     ),
     ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),
     ("xtask", &["launcher"]),
@@ -121,6 +125,7 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/runtime",
             "crates/sim",
             "crates/cli",
+            "crates/features",
             "tests",
             "tests/clients/rust",
             "benches",

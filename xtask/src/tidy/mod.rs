@@ -2,6 +2,7 @@
 
 mod edges;
 mod exceptions;
+mod features;
 mod layout;
 mod parameters;
 mod source;
@@ -55,6 +56,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
         findings.extend(edges::check(&package, &text));
         findings.extend(layout::package(&workspace.root, &package.path));
     }
+    findings.extend(features::check(workspace)?);
     findings.extend(layout::top_level(&workspace.root)?);
     findings.extend(layout::named_files(&workspace.root));
     let listed = std::fs::read_to_string(workspace.root.join(EXCEPTIONS)).unwrap_or_default();

@@ -3,6 +3,7 @@
 pub mod accept;
 mod connect;
 #[cfg(test)]
+#[cfg(debug_assertions)]
 mod cost_tests;
 pub(crate) mod handshake;
 mod limits;

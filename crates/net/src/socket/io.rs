@@ -42,7 +42,7 @@ pub fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
-#[cfg(feature = "test-counters")]
+#[cfg(any(debug_assertions, feature = "test-counters"))]
 thread_local! {
     /// Reads and writes of this thread.
     pub static SYSCALLS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
@@ -50,17 +50,17 @@ thread_local! {
     pub static COPIED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// Counts a system call, in tests only.
+/// Counts a system call, in debug builds only.
 #[inline]
 fn count_syscall() {
-    #[cfg(feature = "test-counters")]
+    #[cfg(any(debug_assertions, feature = "test-counters"))]
     SYSCALLS.set(SYSCALLS.get() + 1);
 }
 
-/// Counts copied message bytes, in tests only.
+/// Counts copied message bytes, in debug builds only.
 #[inline]
 pub fn count_copy(_bytes: usize) {
-    #[cfg(feature = "test-counters")]
+    #[cfg(any(debug_assertions, feature = "test-counters"))]
     COPIED.set(COPIED.get() + _bytes as u64);
 }
 

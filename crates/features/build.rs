@@ -1,0 +1,3 @@
+//! Does nothing. Cargo ignores the build dependencies of a package without a build script.
+
+fn main() {}

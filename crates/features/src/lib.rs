@@ -1,0 +1,2 @@
+//! Has no code: its manifest unifies the features of shared dependencies. See the README.
+#![forbid(unsafe_code)]

@@ -97,21 +97,25 @@ fn build(workspace: &Workspace, with_pgo: bool) -> Result<PathBuf> {
     let option = profile.map(|profile| format!("profile-use={}", profile.display()));
     let mut build = static_build(workspace, option.as_deref())?;
     ensure!(run(build.arg("--bins"))?, "the programs cannot be built");
-    Ok(std::path::absolute(workspace.target())?
-        .join(host()?)
-        .join("release"))
+    Ok(build_folder(workspace)?.join(host()?).join("dist"))
 }
 
-/// The command for a release build with one more codegen `option`. Statically linked programs run in an empty container and
+/// Cargo's target directory. In the usual one it would build its scripts in `target/dist`, among the packages.
+fn build_folder(workspace: &Workspace) -> Result<PathBuf> {
+    Ok(std::path::absolute(workspace.target().join("dist-build"))?)
+}
+
+/// The command for a build in the profile `dist` with one more codegen `option`. Statically linked programs run in an empty container and
 /// on any distribution.
 fn static_build(workspace: &Workspace, option: Option<&str>) -> Result<Command> {
     let options = std::iter::once("target-feature=+crt-static").chain(option);
     let flags: Vec<&str> = options.flat_map(|option| ["-C", option]).collect();
-    let build = ["build", "--release", "--locked", "--target", &host()?];
+    let build = ["build", "--profile=dist", "--locked", "--target", &host()?];
     let mut build = command(workspace, "cargo", &build);
     // The packages decide the features, and so the symbol names: a profile only matches a build of the same packages.
     build
         .args(PACKAGES.iter().flat_map(|package| ["-p", package]))
+        .env("CARGO_TARGET_DIR", build_folder(workspace)?)
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     Ok(build)
 }

@@ -63,7 +63,7 @@ fn instrumented(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
         .args(["--bin", "natterjack-server", "--target-dir"])
         .arg(folder);
     ensure!(run(&mut build)?, "the instrumented server cannot be built");
-    Ok(folder.join(host()?).join("release/natterjack-server"))
+    Ok(folder.join(host()?).join("dist/natterjack-server"))
 }
 
 /// Returns the toolchain's `llvm-profdata`, after installing it if necessary. That of another LLVM version may not read

@@ -20,13 +20,7 @@ pub(crate) fn command(workspace: &Workspace, program: impl AsRef<OsStr>, argumen
         .args(arguments)
         .current_dir(&workspace.root)
         .env("RUST_BACKTRACE", "0");
-    // `cargo run` sets these. Build scripts watch them, so a nested cargo would rebuild what a plain one has built.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            command.env_remove(name);
-        }
-    }
+    natterjack_launcher::without_package_variables(&mut command);
     command
 }
 

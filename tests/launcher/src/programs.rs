@@ -2,31 +2,74 @@
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
 
 /// Printed by a test that also runs against nats-server when there is one. `cargo xtask test` looks for this line, to check
 /// that `cargo xtask verify` repeats the test.
 pub const WITHOUT_NATS_SERVER: &str =
     "note: NATS_PEER is not set, so the cases with nats-server are left out";
 
-/// The server under test: `NATTERJACK_SERVER`, or `natterjack-server` in the target directory of the running test.
+/// The server under test: `NATTERJACK_SERVER`, or that of this checkout.
 ///
 /// # Errors
-/// The file does not exist.
+/// As [`own_program`].
 pub fn server_program() -> io::Result<PathBuf> {
-    let program = if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
-        PathBuf::from(named)
-    } else {
-        let own = std::env::current_exe()?;
-        let folder = own.parent().unwrap_or_else(|| Path::new(""));
-        // Test programs are in `deps`, one level below the binaries.
-        let binaries = folder.parent().filter(|_| folder.ends_with("deps"));
-        binaries.unwrap_or(folder).join("natterjack-server")
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
+        return existing(named.into());
+    }
+    if let Some(built) = BUILT.get() {
+        return Ok(built.clone());
+    }
+    let program = own_program("natterjack-server", "natterjack-server")?;
+    Ok(BUILT.get_or_init(|| program).clone())
+}
+
+/// The program `name` in the target directory of the running test. Under `cargo test`, which builds only the programs of
+/// the test's own package, it is first brought up to date.
+///
+/// # Errors
+/// The program cannot be built, or does not exist.
+pub fn own_program(package: &str, name: &str) -> io::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let folder = own.parent().unwrap_or_else(|| Path::new(""));
+    // Test programs are in `deps`, one level below the binaries.
+    let Some(binaries) = folder.parent().filter(|_| folder.ends_with("deps")) else {
+        return existing(folder.join(name));
     };
+    if let Some(cargo) = std::env::var_os("CARGO") {
+        let mut build = Command::new(cargo);
+        build.args(["build", "--quiet", "-p", package, "--bin", name]);
+        if let Some(profile) = binaries.file_name().filter(|profile| *profile != "debug") {
+            build.arg("--profile").arg(profile);
+        }
+        build.arg("--target-dir").arg(binaries.with_file_name(""));
+        if !without_package_variables(&mut build).status()?.success() {
+            return Err(io::Error::other(format!("{name} does not build")));
+        }
+    }
+    existing(binaries.join(name))
+}
+
+/// Removes the variables that cargo sets for a package's programs. Build scripts watch them, so a nested cargo would
+/// rebuild what a plain one has built.
+pub fn without_package_variables(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+fn existing(program: PathBuf) -> io::Result<PathBuf> {
     if program.is_file() {
         return Ok(program);
     }
     Err(io::Error::other(format!(
-        "no server at {}: run `cargo build --bin natterjack-server`, or set NATTERJACK_SERVER",
+        "there is no program at {}",
         program.display()
     )))
 }

@@ -119,14 +119,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn packages_run_the_first_message() -> Result<()> {
         let workspace = Workspace::find()?;
-        // This program is in `deps`, one level below the CLI.
-        let own = std::env::current_exe()?;
-        let tool = own
-            .ancestors()
-            .nth(2)
-            .context("no target folder")?
-            .join("natterjack");
-        ensure!(tool.is_file(), "no CLI: run `cargo build --bin natterjack`");
+        let tool = natterjack_launcher::own_program("natterjack-cli", "natterjack")?;
         let folder = tempfile::tempdir()?;
         let programs = [natterjack_launcher::server_program()?, tool];
         let made = pack(&workspace, folder.path(), programs, Compression::Off)?;

@@ -31,7 +31,9 @@ impl Program {
         command.current_dir(&self.package);
         command
             .env("CARGO_MANIFEST_DIR", &self.package)
-            .env("RUST_BACKTRACE", "0");
+            .env("RUST_BACKTRACE", "0")
+            // The programs are built already.
+            .env_remove("CARGO");
         command
     }
 

@@ -1,5 +1,6 @@
 //! Builds the test programs and lists their tests.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -7,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::Selection;
+use crate::cargo::WORKSPACE;
 use crate::child;
 use crate::workspace::Workspace;
 
@@ -65,14 +67,20 @@ pub(super) struct Test {
     pub(super) starts_servers: bool,
 }
 
-/// Builds the test programs that `selection` needs and returns their tests, sorted by label.
-pub(super) fn tests(workspace: &Workspace, selection: Selection) -> Result<Vec<Test>> {
-    let format = "--message-format=json-render-diagnostics";
-    let mut build = child::command(workspace, "cargo", &["test", "--tests", "--no-run", format]);
-    build.args(crate::cargo::WORKSPACE);
+/// Cargo's arguments for all test programs that `selection` needs.
+pub(super) fn all_programs(selection: Selection) -> Vec<&'static str> {
+    let mut arguments = [&WORKSPACE[..], &["--tests"]].concat();
     if selection == Selection::Default {
-        build.args(["--exclude", SIMULATION.0]);
+        arguments.extend(["--exclude", SIMULATION.0]);
     }
+    arguments
+}
+
+/// Builds the test programs that cargo's `arguments` select, and returns their tests, sorted by label.
+pub(super) fn tests(workspace: &Workspace, arguments: &[impl AsRef<OsStr>]) -> Result<Vec<Test>> {
+    let format = "--message-format=json-render-diagnostics";
+    let mut build = child::command(workspace, "cargo", &["test", "--no-run", format]);
+    build.args(arguments);
     let output = build
         .stderr(Stdio::inherit())
         .output()

@@ -10,6 +10,7 @@
 //! | any other `#[ignore]` | nothing; see the test for its command |
 
 mod discover;
+mod targets;
 
 use std::io::{Read as _, Seek as _};
 use std::num::NonZeroUsize;
@@ -52,13 +53,17 @@ const WITH_NATS_SERVER: &[&str] = &[
     "streams backup::chunks::",
 ];
 
+/// Gives the dependencies of one package the features that they have in [`cargo::WORKSPACE`]. xtask's tests depend on the
+/// server, and it has no library, so `--lib` builds nothing of it.
+const SHARED_FEATURES: [&str; 2] = ["--package=xtask", "--no-default-features"];
+
 /// Options of `cargo xtask unit`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Run the tests of `verify` instead of those of `test`
     #[arg(long)]
     verify: bool,
-    /// Only tests whose `program module::name` contains one of these
+    /// Only tests whose `program module::name` contains one of these. Start with a program's name to build only that one
     filters: Vec<String>,
 }
 
@@ -69,11 +74,12 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     } else {
         &[Selection::Default]
     };
-    let mut suite = Suite::build(workspace, selections[0])?;
     let filters = &arguments.filters;
-    suite
-        .tests
-        .retain(|test| filters.is_empty() || filters.iter().any(|f| test.label.contains(f)));
+    let suite = if filters.is_empty() {
+        Suite::build(workspace, selections[0])?
+    } else {
+        Suite::build_matching(workspace, filters)?
+    };
     anyhow::ensure!(!suite.tests.is_empty(), "no test matches {filters:?}");
     let mut total = Outcome::default();
     for selection in selections {
@@ -126,12 +132,33 @@ pub(crate) struct Suite {
 impl Suite {
     /// Builds the server and the test programs that `selection` needs, and lists their tests.
     pub(crate) fn build(workspace: &Workspace, selection: Selection) -> Result<Self> {
-        let tests = discover::tests(workspace, selection)?;
+        let tests = discover::tests(workspace, &discover::all_programs(selection))?;
         let server = std::path::absolute(cargo::server(workspace)?)?;
         let workspace = workspace.clone();
         Ok(Self {
             workspace,
             server,
+            tests,
+        })
+    }
+
+    /// Builds only the programs that may have tests whose labels contain one of `filters`, and lists those tests.
+    fn build_matching(workspace: &Workspace, filters: &[String]) -> Result<Self> {
+        let (mut tests, mut server) = (Vec::new(), workspace.server());
+        for mut target in targets::matching(workspace, filters)? {
+            if target.needs_programs {
+                server = cargo::server(workspace)?;
+            }
+            if target.arguments[0] == "--package=xtask" {
+                cargo::build(workspace, "natterjack")?;
+            }
+            target.arguments.extend(SHARED_FEATURES.map(String::from));
+            tests.extend(discover::tests(workspace, &target.arguments)?);
+        }
+        tests.retain(|test| filters.iter().any(|filter| test.label.contains(filter)));
+        Ok(Self {
+            workspace: workspace.clone(),
+            server: std::path::absolute(server)?,
             tests,
         })
     }

@@ -136,22 +136,18 @@ impl Steps {
     /// Prints the summary, whose last line is the total.
     fn finish(self) -> Outcome {
         let Self { mut total, summary } = self;
-        total.limit_second_attempts();
         say(format_args!("==== the {SLOWEST} slowest tests"));
         total.times.sort_by(|a, b| b.cmp(a));
         for (time, name) in total.times.iter().take(SLOWEST) {
             say(format_args!("{:6.1} s  {name}", time.as_secs_f64()));
         }
         if !total.failures.is_empty() {
-            say("==== failures, including first attempts");
+            say("==== failures");
             total.failures.iter().for_each(say);
         }
         say("====");
         summary.iter().for_each(say);
-        let (ignored, retried) = (total.ignored, total.second_attempts);
-        say(format_args!(
-            "ignored: {ignored}; passed at the second attempt: {retried}"
-        ));
+        say(format_args!("ignored: {}", total.ignored));
         say(format_args!(
             "total: {} passed, {} failed",
             total.passed, total.failed

@@ -97,7 +97,7 @@ fn main() -> ExitCode {
 
 fn run(task: &Task) -> anyhow::Result<Outcome> {
     let workspace = Workspace::find()?;
-    let mut outcome = match task {
+    let outcome = match task {
         Task::Tidy => tidy::run(&workspace)?,
         Task::Fmt => cargo::fmt(&workspace)?,
         Task::Clippy { alone: false } => cargo::clippy(&workspace, &[])?,
@@ -117,7 +117,6 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Test => return Ok(checks::test(&workspace)),
         Task::Verify => return Ok(checks::verify(&workspace)),
     };
-    outcome.limit_second_attempts();
     if let Some(why) = &outcome.skipped {
         report::say(format_args!("SKIPPED: {why}"));
     }

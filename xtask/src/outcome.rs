@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::report::say;
-
 /// Counts of one step.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
@@ -17,14 +15,9 @@ pub(crate) struct Outcome {
     pub(crate) skipped: Option<String>,
     /// Failures as they were printed, to be repeated where the run ends.
     pub(crate) failures: Vec<String>,
-    /// Conformance cases and client programs that failed once and then passed. Their checks count in `passed`.
-    pub(crate) second_attempts: u64,
     /// How long each test took, with its name.
     pub(crate) times: Vec<(Duration, String)>,
 }
-
-/// A run fails if more than this many pass only at the second attempt.
-const MAX_SECOND_ATTEMPTS: u64 = 8;
 
 /// Maximum number of failure lines in the summary.
 const LINES: usize = 300;
@@ -58,23 +51,9 @@ impl Outcome {
         self.passed += other.passed;
         self.failed += other.failed;
         self.ignored += other.ignored;
-        self.second_attempts += other.second_attempts;
         self.times.extend_from_slice(&other.times);
         let room = LINES.saturating_sub(self.failures.len());
         self.failures.extend(other.failures.iter().take(room).cloned());
-    }
-
-    /// Adds a failure if too many checks needed a second attempt.
-    pub(crate) fn limit_second_attempts(&mut self) {
-        let count = self.second_attempts;
-        if count > MAX_SECOND_ATTEMPTS {
-            let line = format!(
-                "FAILED {count} passed only at the second attempt; the limit is {MAX_SECOND_ATTEMPTS}"
-            );
-            say(&line);
-            self.failures.push(line);
-            self.failed += 1;
-        }
     }
 
     /// Records a failure line for the summary.
@@ -141,20 +120,6 @@ mod tests {
         assert!(sum.add_line(line));
         assert!(sum.add_line("4 passed, 0 failed"));
         assert_eq!((sum.passed, sum.failed, sum.ignored), (16, 1, 3));
-    }
-
-    #[test]
-    fn second_attempts_are_limited() {
-        let once = Outcome {
-            second_attempts: 1,
-            ..Outcome::default()
-        };
-        let mut sum = Outcome::default();
-        for count in 1..=MAX_SECOND_ATTEMPTS + 1 {
-            sum.add(&once);
-            sum.limit_second_attempts();
-            assert_eq!(sum.is_success(), count <= MAX_SECOND_ATTEMPTS);
-        }
     }
 
     #[test]

@@ -38,11 +38,7 @@ struct Program {
     /// `language/name`.
     name: String,
     command: Command,
-    /// Builds a command that runs only the given tests, serially, if the program supports that.
-    again: Option<Rerun>,
 }
-
-type Rerun = Box<dyn Fn(&[String]) -> Command + Send>;
 
 /// The programs of one language, or what is missing on this machine.
 type Prepared = Result<Vec<Program>, String>;
@@ -133,29 +129,11 @@ fn is_wanted(workspace: &Workspace, language: &str, arguments: &Arguments) -> Re
     Ok(names.any(|name| format!("{language}/{name}").contains(filter)))
 }
 
-/// Runs a program, and repeats what failed once: the clients have their own timeouts, which a busy machine can exceed. A pass
-/// at the second attempt is reported and counted.
 fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome> {
     say(format_args!("clients {}", program.name));
     let begin = Instant::now();
     program.command.envs(servers.iter().cloned());
-    let (mut outcome, failed) = counted(&mut program.command)?;
-    if !outcome.is_success() {
-        say(format_args!("again: {} {}", program.name, failed.join(" ")));
-        let mut second = match &program.again {
-            Some(again) if !failed.is_empty() => {
-                let (mut alone, _) = counted(again(&failed).envs(servers.iter().cloned()))?;
-                alone.passed += outcome.passed;
-                alone
-            }
-            _ => counted(&mut program.command)?.0,
-        };
-        second.note(&format!("FAILED at first: clients {}", program.name));
-        outcome.failures.append(&mut second.failures);
-        second.failures = outcome.failures;
-        second.second_attempts = u64::from(second.is_success());
-        outcome = second;
-    }
+    let mut outcome = counted(&mut program.command)?;
     outcome
         .times
         .push((begin.elapsed(), format!("clients {}", program.name)));
@@ -164,9 +142,9 @@ fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome
     Ok(outcome)
 }
 
-/// Runs a program, and returns its counts and the failed tests that it lists. Counts are lines like `3 passed, 0 failed`; a
+/// Runs a program, and returns its counts. Counts are lines like `3 passed, 0 failed`; a
 /// program without any counts as one test.
-fn counted(command: &mut Command) -> Result<(Outcome, Vec<String>)> {
+fn counted(command: &mut Command) -> Result<Outcome> {
     let mut counts = Outcome::default();
     let mut counted = false;
     let mut failures = Failures::default();
@@ -181,7 +159,7 @@ fn counted(command: &mut Command) -> Result<(Outcome, Vec<String>)> {
     } else if !counted {
         counts.passed = 1;
     }
-    Ok((counts, failures.tests))
+    Ok(counts)
 }
 
 /// Where the programs of a language are.

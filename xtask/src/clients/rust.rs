@@ -47,23 +47,12 @@ pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
         let tests: Vec<&str> = tests.filter(is_run).collect();
         // Without names the program would run every test, including those that connect to other hosts.
         ensure!(!tests.is_empty(), "{name} has no tests to run");
-        let (workspace, executable, package) = (workspace.clone(), executable.clone(), package.clone());
-        let harness = move |threads| {
-            let mut command =
-                child::command(&workspace, &executable, &["--exact", "--test-threads", threads]);
-            command.current_dir(&package);
-            command
-        };
-        let mut command = harness(THREADS);
+        let mut command = child::command(workspace, &executable, &["--exact", "--test-threads", THREADS]);
+        command.current_dir(&package);
         command.args(tests);
         Ok(Program {
             command,
             name: format!("rust/{name}"),
-            again: Some(Box::new(move |tests| {
-                let mut command = harness("1");
-                command.args(tests);
-                command
-            })),
         })
     };
     names.into_iter().map(program).collect::<Result<_>>().map(Ok)

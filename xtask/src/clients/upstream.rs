@@ -77,7 +77,6 @@ pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
         programs.push(Program {
             command,
             name: format!("{LANGUAGE}/{name}"),
-            again: None,
         });
     }
     Ok(Ok(programs))

@@ -70,18 +70,12 @@ pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
         let tests = skips::tests(&skips, &file);
         left_out.extend(tests.map(|test| format!("--deselect=tests/{file}.py::{test}")));
     }
-    let run = move |tests: &[String]| {
-        let mut command = Command::new(&python);
-        command.args(["-m", "pytest", "-qq", "--tb=short"]).args(tests);
-        command.current_dir(&module);
-        command
-    };
-    let mut command = run(&["tests".to_owned()]);
-    command.args(left_out);
+    let mut command = Command::new(&python);
+    command.args(["-m", "pytest", "-qq", "--tb=short", "tests"]);
+    command.args(left_out).current_dir(&module);
     Ok(Ok(vec![Program {
         command,
         name: format!("{LANGUAGE}/{NAME}"),
-        again: Some(Box::new(run)),
     }]))
 }
 

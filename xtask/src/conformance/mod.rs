@@ -17,7 +17,7 @@ mod wire;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
@@ -27,8 +27,8 @@ use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
 use differences::Differences;
-use judge::{Judge, Verdicts};
-use player::{ANSWER_TIMEOUT, Answers, SECOND_ANSWER_TIMEOUT};
+use judge::Judge;
+use player::Answers;
 use server::Server;
 use transcript::Transcript;
 
@@ -88,17 +88,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     let listed = std::fs::read_to_string(folder.join("differences.toml")).unwrap_or_default();
     let mut judge = Judge::new(Differences::parse(&listed)?);
     for (transcript, pair) in transcripts.iter().zip(&pairs) {
-        let mut verdicts = judge.file(transcript, pair);
-        let second = second_attempt(transcript, programs, &judge, &verdicts);
-        for (number, complaints) in &second {
-            judge.outcome.second_attempts += u64::from(complaints.is_empty());
-            let case = &transcript.cases[*number].name;
-            judge
-                .outcome
-                .note(&format!("differed at first: {}/{case}", transcript.name));
-            verdicts[number].iter().for_each(say);
-        }
-        verdicts.extend(second);
+        let verdicts = judge.file(transcript, pair);
         judge.count(transcript, &verdicts);
     }
     let cases = judge.outcome.passed + judge.outcome.failed;
@@ -125,23 +115,6 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
         "conformance: {passed} passed, {failed} failed in {seconds:.1} s"
     ));
     Ok(outcome)
-}
-
-/// Repeats the cases that differ with longer timeouts, so that a busy machine does not decide the result. The cases before
-/// them are played too, since they may have filled the stream that the file keeps.
-fn second_attempt(file: &Transcript, programs: Programs<'_>, judge: &Judge, first: &Verdicts) -> Verdicts {
-    let differs = |number: usize| first.get(&number).is_some_and(|found| !found.is_empty());
-    let last = first.keys().copied().rfind(|number| differs(*number));
-    let is_needed = |number: usize| match file.header.keep {
-        Some(_) => first.contains_key(&number) && Some(number) <= last,
-        None => differs(number),
-    };
-    let mut second = judge.file(
-        file,
-        &play_pair(file, programs, &is_needed, SECOND_ANSWER_TIMEOUT),
-    );
-    second.retain(|number, _| differs(*number));
-    second
 }
 
 /// The transcript files in `folder` and its subfolders, sorted by file name.
@@ -194,7 +167,7 @@ fn play_all(files: &[Transcript], programs: Programs<'_>, filter: Option<&str>) 
                 let name = format!("{}/{}", file.name, file.cases[number].name);
                 filter.is_none_or(|f| name.contains(f))
             };
-            let pair = play_pair(file, programs, &is_wanted, ANSWER_TIMEOUT);
+            let pair = play_pair(file, programs, &is_wanted);
             if let Ok(mut done) = done.lock() {
                 done.push((number, pair));
             }
@@ -211,28 +184,18 @@ fn play_all(files: &[Transcript], programs: Programs<'_>, filter: Option<&str>) 
 }
 
 /// Plays the wanted cases of a file, by number, against both servers at the same time.
-fn play_pair(
-    file: &Transcript,
-    programs: Programs<'_>,
-    is_wanted: &(dyn Fn(usize) -> bool + Sync),
-    within: Duration,
-) -> Pair {
+fn play_pair(file: &Transcript, programs: Programs<'_>, is_wanted: &(dyn Fn(usize) -> bool + Sync)) -> Pair {
     let Programs { theirs, ours } = programs;
     std::thread::scope(|scope| {
-        let theirs = theirs.map(|p| scope.spawn(move || play_file(p, file, is_wanted, within)));
-        let ours = ours.map(|p| play_file(p, file, is_wanted, within));
+        let theirs = theirs.map(|p| scope.spawn(move || play_file(p, file, is_wanted)));
+        let ours = ours.map(|p| play_file(p, file, is_wanted));
         // A player that panicked answered nothing, which the judge counts as a failure.
         let theirs = theirs.map(|p| p.join().unwrap_or_default());
         Pair { theirs, ours }
     })
 }
 
-fn play_file(
-    program: &Path,
-    file: &Transcript,
-    is_wanted: &(dyn Fn(usize) -> bool + Sync),
-    within: Duration,
-) -> Played {
+fn play_file(program: &Path, file: &Transcript, is_wanted: &(dyn Fn(usize) -> bool + Sync)) -> Played {
     let cases = file
         .cases
         .iter()
@@ -251,7 +214,7 @@ fn play_file(
         Ok(server) => cases
             .into_iter()
             .map(|(number, case)| {
-                let answers = player::play(&server, &file.header, case, within);
+                let answers = player::play(&server, &file.header, case);
                 (number, answers.map_err(|e| format!("{e:#}")))
             })
             .collect(),

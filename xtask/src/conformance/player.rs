@@ -15,9 +15,8 @@ use super::topology::Topology;
 use super::transcript::{Case, Header};
 use super::wire::{Connection, Frame, Message, Read1};
 
-/// Timeouts for an expected answer, at the first and the second attempt.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-pub(super) const SECOND_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for an expected answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to listen for an answer that must not come.
 const QUIET: Duration = Duration::from_millis(250);
 const CONNECT: &str = r#"{"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"echo":true}"#;
@@ -31,22 +30,22 @@ pub(super) fn prepare(server: &Server, header: &Header) -> Result<()> {
     if let Some(stream) = &header.keep {
         let body = format!("{{\"name\":\"{stream}\"}}");
         let subject = format!("$JS.API.STREAM.CREATE.{stream}");
-        Player::new(server, header, String::new(), SECOND_ANSWER_TIMEOUT).api(subject, body)?;
+        Player::new(server, header, String::new()).api(subject, body)?;
     }
     Ok(())
 }
 
-/// Plays `case` on fresh connections, waiting for an answer no longer than `within`, then removes the streams it left.
-pub(super) fn play(server: &Server, header: &Header, case: &Case, within: Duration) -> Result<Answers> {
+/// Plays `case` on fresh connections, then removes the streams it left.
+pub(super) fn play(server: &Server, header: &Header, case: &Case) -> Result<Answers> {
     let script: Vec<&str> = case.steps.iter().map(|s| s.text.as_str()).collect();
-    let mut player = Player::new(server, header, script.join("\n"), within);
+    let mut player = Player::new(server, header, script.join("\n"));
     let mut answers = Vec::new();
     for step in &case.steps {
         player.act(&step.action).with_context(|| step.text.clone())?;
         answers.push(std::mem::take(&mut player.said));
     }
     drop(player);
-    Player::new(server, header, String::new(), SECOND_ANSWER_TIMEOUT).remove_streams()?;
+    Player::new(server, header, String::new()).remove_streams()?;
     Ok(answers)
 }
 
@@ -54,7 +53,6 @@ struct Player<'a> {
     server: &'a Server,
     header: &'a Header,
     /// Timeout for an expected answer.
-    within: Duration,
     connections: BTreeMap<char, Connection>,
     topology: Topology<'a>,
     names: Names,
@@ -67,11 +65,10 @@ struct Player<'a> {
 }
 
 impl<'a> Player<'a> {
-    fn new(server: &'a Server, header: &'a Header, script: String, within: Duration) -> Self {
+    fn new(server: &'a Server, header: &'a Header, script: String) -> Self {
         Self {
             server,
             header,
-            within,
             connections: BTreeMap::new(),
             topology: Topology::new(server, header),
             names: Names::new(script),
@@ -115,11 +112,11 @@ impl<'a> Player<'a> {
                 self.fence(*on)
             }
             Action::Wait(on, count) => {
-                self.messages(*on, *count, self.within)?;
+                self.messages(*on, *count, ANSWER_TIMEOUT)?;
                 Ok(())
             }
             Action::Gather(on, count) => {
-                self.messages(*on, *count, self.within)?;
+                self.messages(*on, *count, ANSWER_TIMEOUT)?;
                 self.act(&Action::Fence {
                     on: *on,
                     sorted: true,
@@ -144,7 +141,7 @@ impl<'a> Player<'a> {
     /// A bare connection; its first line is recorded.
     fn open(&mut self, on: char) -> Result<()> {
         let mut connection = Connection::open(self.server.address)?;
-        let first = connection.next(Instant::now() + self.within)?;
+        let first = connection.next(Instant::now() + ANSWER_TIMEOUT)?;
         self.connections.insert(on, connection);
         self.record(first);
         Ok(())
@@ -173,7 +170,7 @@ impl<'a> Player<'a> {
         let connection = self.connection(on)?;
         connection.send(b"PING\r\n");
         let mut before = std::mem::take(&mut connection.pings_open);
-        let deadline = Instant::now() + self.within;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let read = self.existing(on)?.next(deadline)?;
             if let Read1::Frame(Frame::Line(line)) = &read
@@ -222,7 +219,7 @@ impl<'a> Player<'a> {
         let connection = self.connection(*on)?;
         connection.send(&[sub.as_bytes(), &publish].concat());
 
-        let within = if *answers == 0 { QUIET } else { self.within };
+        let within = if *answers == 0 { QUIET } else { ANSWER_TIMEOUT };
         let deadline = Instant::now() + within;
         let (mut aside, mut seen, mut last) = (Vec::new(), 0, Vec::new());
         while *answers == 0 || seen < *answers {

@@ -4,7 +4,7 @@ use super::{Finding, parameters};
 
 /// Longest source file, tests not counted.
 const LINES_MAX: usize = 600;
-/// Files that may use `unsafe`: the memory map of a segment, the scheduler hint, and the allocator.
+/// Files that may use `unsafe`: the memory map of a segment, writeback, and the options of the allocator.
 const UNSAFE: &[&str] = &[
     "crates/store/src/segment/map.rs",
     "crates/store/src/disk/platform.rs",

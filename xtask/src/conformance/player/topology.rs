@@ -74,7 +74,7 @@ impl Player<'_> {
     /// `login` is empty, `user:password`, or a whole CONNECT.
     fn connect(&mut self, on: char, server: &str, login: &str) -> Result<()> {
         let mut connection = Connection::open(self.topology.server(server)?.address)?;
-        connection.next(Instant::now() + self.within)?;
+        connection.next(Instant::now() + super::ANSWER_TIMEOUT)?;
         connection.skips_info = true;
         let connect = match login.split_once(':') {
             _ if login.starts_with('{') => login.to_owned(),

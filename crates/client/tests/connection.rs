@@ -374,8 +374,6 @@ async fn a_reader_that_keeps_up_loses_nothing() {
     reader.flush().await.unwrap();
     let count = 300_000;
     let client = Client::connect(&server.url()).await.unwrap();
-    // Keep the connection open: closing it could reset it before a busy server has read everything.
-    let _open = client.clone();
     let publisher = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -394,6 +392,43 @@ async fn a_reader_that_keeps_up_loses_nothing() {
     }
     assert_eq!(messages.dropped(), 0);
     publisher.join().unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_client_waits_for_a_server_that_reads_late() {
+    use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    // Most of the message must still be on the client's side when it is dropped.
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("nats://{}", socket.local_addr().unwrap());
+    let listener = socket.listen(1).unwrap();
+    let accept = async {
+        let mut server = BufReader::new(listener.accept().await.unwrap().0);
+        server
+            .write_all(b"INFO {\"max_payload\":1048576}\r\n")
+            .await
+            .unwrap();
+        let mut lines = String::new();
+        while !lines.ends_with("PING\r\n") {
+            assert_ne!(server.read_line(&mut lines).await.unwrap(), 0);
+        }
+        server.write_all(b"PONG\r\n").await.unwrap();
+        server
+    };
+    let (mut server, client) = tokio::join!(accept, Client::connect(&url));
+    let client = client.unwrap();
+    client.publish("late", vec![b'x'; 40_000]).await.unwrap();
+    drop(client);
+    // The connection's task runs on this thread.
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    server.write_all(b"PING\r\n").await.unwrap();
+    let mut received = String::new();
+    server.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received.matches('x').count(), 40_000);
 }
 
 #[tokio::test]

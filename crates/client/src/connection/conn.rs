@@ -6,7 +6,8 @@
 //!   full.
 //! - `Reconnecting`: publishes are buffered up to `reconnect_buffer_bytes`, and fail beyond that. The servers are tried
 //!   in rounds, with a delay between rounds.
-//! - `Closed`: final. If there is a connection, buffered output is still written, for at most `CLOSE_TIMEOUT`.
+//! - `Closed`: final. If there is a connection, buffered output is still written, for at most `CLOSE_TIMEOUT`. The
+//!   socket stays open until the server has read that and closes its side.
 //!
 //! When a connection is lost, pending requests and flushes whose `PING` was handed to the writer fail. Publishes that
 //! were not completely written are sent on the next connection, after all subscriptions have been restored. Completely
@@ -28,6 +29,9 @@ use crate::event::Event;
 use crate::limits;
 use crate::net::address::Server;
 use crate::net::transport::Io;
+
+/// How long a closed client waits for the server to close its side, which ends the read loop.
+const LINGER: Duration = Duration::from_secs(30);
 
 /// Why a connection ended.
 enum ConnectionEnd {
@@ -145,7 +149,11 @@ async fn write_loop(shared: &Shared) -> ConnectionEnd {
             }
         };
         match written {
-            Ok(Ok(())) if closed => return ConnectionEnd::Closed,
+            Ok(Ok(())) if closed => {
+                // Anything that the server sends to a closed socket resets it, and discards what it has not received.
+                tokio::time::sleep(LINGER).await;
+                return ConnectionEnd::Closed;
+            }
             Ok(Ok(())) => shared.write_ready.notified().await,
             Ok(Err(error)) => return ConnectionEnd::Lost(error.to_string()),
             Err(_) => return ConnectionEnd::Closed,

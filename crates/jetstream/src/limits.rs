@@ -6,6 +6,8 @@ pub const DESCRIPTION_BYTES_MAX: usize = 4 * 1024;
 pub const METADATA_BYTES_MAX: usize = 128 * 1024;
 /// Maximum replicas of a stream.
 pub const REPLICAS_MAX: i64 = 5;
+/// Maximum sources of a stream. Each takes about 13 KB, and a few bytes of a request.
+pub(crate) const SOURCES_MAX: usize = 10_000;
 /// Longest header block of a stored message, bytes.
 pub const HEADER_BYTES_MAX: usize = 65_535;
 /// Longest subject of a stored message, bytes: what a record can hold.

@@ -11,6 +11,9 @@ mod server;
 
 pub use ports::free_ports;
 pub use process::Process;
-pub use programs::{WITHOUT_NATS_SERVER, nats_cli, nats_server, optional_nats_server, own_program, server_program, without_package_variables};
+pub use programs::{
+    WITHOUT_NATS_SERVER, nats_cli, nats_server, optional_nats_server, own_program, server_program,
+    without_package_variables,
+};
 pub use rustix::process::Signal;
 pub use server::{Launcher, Log, Server};

@@ -6,6 +6,7 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::routable::{Routable, SUBJECT_LEN_MAX, Unroutable};
 
 use super::invalid;
+use crate::limits::SOURCES_MAX;
 
 /// Every text of `source` that becomes a subject, or a part of one.
 fn source_texts(source: &StreamSource) -> impl Iterator<Item = &String> {
@@ -40,6 +41,11 @@ fn origins(config: &StreamConfig) -> impl Iterator<Item = (&StreamSource, bool)>
 
 /// Checks only the lengths, before other checks do work that grows with them.
 pub(super) fn check_lengths(config: &StreamConfig) -> Result<(), ApiError> {
+    if config.sources.len() > SOURCES_MAX {
+        return Err(invalid(format_args!(
+            "a stream can have at most {SOURCES_MAX} sources"
+        )));
+    }
     check_each_length(
         stream_texts(config).chain(origins(config).flat_map(|(origin, _)| source_texts(origin))),
     )
@@ -94,4 +100,20 @@ pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(),
 pub fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     check_each_length(stream_texts(config))?;
     origins(config).try_for_each(|(origin, is_mirror)| check_origin(origin, is_mirror))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_sources_is_limited() {
+        let check = |count| {
+            check_lengths(&StreamConfig {
+                sources: vec![StreamSource::default(); count],
+                ..StreamConfig::default()
+            })
+        };
+        assert!(check(SOURCES_MAX).is_ok() && check(SOURCES_MAX + 1).is_err());
+    }
 }

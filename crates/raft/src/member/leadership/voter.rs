@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use natterjack_store::LogIndex;
+use natterjack_store::{LogIndex, seeded};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime, Instant as _};
@@ -137,6 +137,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
             }
         }
         let response = match self.tail.offer(request, may_defer, now, |batch| self.pass(batch)) {
+            Offer::Stored(_) if seeded::has("tail-unsynced") => AppendEntriesResponse::Success,
             Offer::Stored(durable) => {
                 let stored = durable.await.map_err(io::Error::other).flatten();
                 // openraft learns of a failed write when it appends the same entries.

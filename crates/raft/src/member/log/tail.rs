@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_store::LogIndex;
+use natterjack_store::{LogIndex, seeded};
 use openraft::AsyncRuntime;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
@@ -235,7 +235,9 @@ impl Tail {
     /// Passes all waiting entries to openraft, and stores no more until the tail is opened again.
     pub(crate) fn close<Rt: AsyncRuntime>(&self, pass: impl Fn(Request<Rt>)) {
         let mut state = self.state.lock();
-        state.pass_batch(&pass);
+        if !seeded::has("tail-unknown") {
+            state.pass_batch(&pass);
+        }
         state.close();
     }
 
@@ -280,7 +282,7 @@ impl Tail {
     pub(crate) fn before_change(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         state.close();
-        if state.stored.is_some() {
+        if state.stored.is_some() && !seeded::has("tail-unknown") {
             return Err(io::Error::other("raft does not know the last entries of its log"));
         }
         Ok(())

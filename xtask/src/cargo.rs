@@ -41,15 +41,17 @@ pub(crate) fn clippy_alone(workspace: &Workspace) -> Result<Outcome> {
     Ok(Outcome::of_step(true))
 }
 
-/// Lints all targets of all packages. `system` has the arguments that select another system than this one.
-pub(crate) fn clippy(workspace: &Workspace, system: &[String]) -> Result<Outcome> {
-    let mut all = child::command(
+/// Lints all targets of all packages.
+pub(crate) fn clippy(workspace: &Workspace) -> Result<Outcome> {
+    cargo(
         workspace,
-        "cargo",
-        &["clippy", "-q", "--workspace", "--all-targets"],
-    );
-    all.args(system).args(["--", "-D", "warnings"]);
-    Ok(Outcome::of_step(child::run(&mut all)?))
+        &[
+            &["clippy", "-q", "--all-targets"],
+            &WORKSPACE[..],
+            &["--", "-D", "warnings"],
+        ]
+        .concat(),
+    )
 }
 
 /// The server under test: `NATTERJACK_SERVER`, or a build of this checkout.
@@ -86,6 +88,28 @@ pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> 
     );
     built.push(program);
     Ok(())
+}
+
+/// Returns the path of a tool from crates.io, and first installs it below the target directory if it is missing.
+pub(crate) fn tool(workspace: &Workspace, name: &str, version: &str) -> Result<PathBuf> {
+    let tools = workspace.target().join("tools");
+    let program = tools.join("bin").join(name);
+    if !program.exists() {
+        say(format_args!("installing {name} into {}", tools.display()));
+        let arguments = [
+            "install",
+            name,
+            "--version",
+            version,
+            "--locked",
+            "--debug",
+            "--quiet",
+            "--root",
+        ];
+        let mut install = child::command(workspace, "cargo", &arguments);
+        ensure!(child::fetch(install.arg(tools))?, "{name} cannot be installed");
+    }
+    Ok(program)
 }
 
 /// Runs the examples in doc comments, and builds those in `examples`.

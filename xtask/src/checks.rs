@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::suite::{Selection, Suite};
 use crate::workspace::Workspace;
-use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, sim, tidy};
+use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples, semver, sim, tidy};
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
@@ -26,18 +26,14 @@ pub(crate) fn test(workspace: &Workspace) -> Outcome {
     steps.finish()
 }
 
-/// Runs everything that [`test`] leaves out.
+/// Runs the checks that every change needs besides [`test`], and with `is_full` also the long ones.
 ///
 /// The steps in the foreground mostly wait for servers. Whatever only computes runs beside them at a low priority.
-pub(crate) fn verify(workspace: &Workspace) -> Outcome {
+pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     let mut steps = Steps::default();
     let mut background = Vec::new();
-    let copy = workspace.clone();
-    background.push((
-        "cross",
-        child::in_background(Priority::Lowest, move || cross::run(&copy, &[cross::MACOS])),
-    ));
     let suite = steps.build(workspace, Selection::Verify);
+    let suite = suite.map(|suite| if is_full { suite } else { suite.without_slowest() });
     if let Some(suite) = &suite {
         let seeds = sim::default_seeds(workspace);
         let seeds = child::in_background(Priority::Lowest, move || cargo::counted(&mut seeds?));
@@ -54,33 +50,33 @@ pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     steps.run("doc tests", || cargo::doc_tests(workspace));
     // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
-    let clippy = child::in_background(Priority::Low, move || clippy_for_musl(&copy));
-    background.push(("clippy", clippy));
+    background.push((
+        "clippy",
+        child::in_background(Priority::Low, move || cargo::clippy(&copy)),
+    ));
     if let Some(suite) = &suite {
-        with_servers(workspace, suite, &mut steps);
+        with_servers(workspace, suite, is_full, &mut steps);
     }
     for (name, work) in background {
         steps.run(name, || child::wait_for(work));
     }
+    if is_full {
+        steps.run("cross", || cross::run(workspace, &[cross::MACOS, cross::MUSL]));
+        steps.run("clippy --alone", || cargo::clippy_alone(workspace));
+        steps.run("examples", || examples::run(workspace));
+        steps.run("semver", || semver::run(workspace));
+        steps.run("mutants", || sim::run_mutants(workspace));
+    }
     steps.finish()
 }
 
-/// Lints for musl on ARM, which saves a separate type check of that system. No code here depends on the processor or the
-/// C library, so clippy sees the same code as for this machine.
-fn clippy_for_musl(workspace: &Workspace) -> Result<Outcome> {
-    if !cross::install(workspace, cross::MUSL)? {
-        say(format_args!(
-            "{} is not installed: clippy checks this system instead",
-            cross::MUSL
-        ));
-        return cargo::clippy(workspace, &[]);
-    }
-    cargo::clippy(workspace, &cross::target_arguments(workspace, &[cross::MUSL])?)
-}
-
 /// Runs the steps that start servers, while the clients are built in the background.
-fn with_servers(workspace: &Workspace, suite: &Suite, steps: &mut Steps) {
-    let clients = clients::Preparation::start(workspace, &clients::Arguments::default());
+fn with_servers(workspace: &Workspace, suite: &Suite, is_full: bool, steps: &mut Steps) {
+    let wanted = clients::Arguments {
+        filter: (!is_full).then(|| "python/test_manual".to_owned()),
+        ..clients::Arguments::default()
+    };
+    let clients = clients::Preparation::start(workspace, &wanted);
     steps.run("slow tests and tests with tools", || {
         suite.run_foreground(Selection::Verify)
     });
@@ -91,8 +87,10 @@ fn with_servers(workspace: &Workspace, suite: &Suite, steps: &mut Steps) {
         conformance::run(workspace, &conformance::Arguments::default())
     });
     steps.run("clients", || clients?.run());
-    // Last, because the Go clients have built the nats CLI by now.
-    steps.run("tests with the nats CLI", || suite.run(Selection::NatsCli));
+    if is_full {
+        // Last, because the Go clients have built the nats CLI by now.
+        steps.run("tests with the nats CLI", || suite.run(Selection::NatsCli));
+    }
 }
 
 /// The results of the steps so far.

@@ -67,7 +67,7 @@ pub(crate) fn run(workspace: &Workspace, targets: &[&str]) -> Result<Outcome> {
 }
 
 /// Installs the standard library of `target` unless it is there. Returns whether it is now.
-pub(crate) fn install(workspace: &Workspace, target: &str) -> Result<bool> {
+fn install(workspace: &Workspace, target: &str) -> Result<bool> {
     // rustup has no lock of its own.
     static RUSTUP: Mutex<()> = Mutex::new(());
     let _alone = RUSTUP.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ pub(crate) fn install(workspace: &Workspace, target: &str) -> Result<bool> {
 
 /// Cargo's arguments that select `targets` and replace the build scripts of [`C_LIBRARIES`]. Cargo finds those by their
 /// `links` names, which change with their versions.
-pub(crate) fn target_arguments(workspace: &Workspace, targets: &[&str]) -> Result<Vec<String>> {
+fn target_arguments(workspace: &Workspace, targets: &[&str]) -> Result<Vec<String>> {
     let mut metadata = command(
         workspace,
         "cargo",
@@ -100,11 +100,6 @@ pub(crate) fn target_arguments(workspace: &Workspace, targets: &[&str]) -> Resul
             let replace = |target| format!("--config=target.{target}.{links}.rustc-cfg={cfgs:?}");
             arguments.extend(targets.iter().map(replace));
         }
-    }
-    // The build script of criterion's `alloca` cannot be replaced. Its C code is never linked, so the host's compiler will do.
-    for tool in ["CC", "AR"].into_iter().filter(|_| targets.contains(&MUSL)) {
-        let program = tool.to_lowercase();
-        arguments.push(format!("--config=env.{tool}_{MUSL}={program:?}"));
     }
     Ok(arguments)
 }

@@ -16,6 +16,7 @@ mod failures;
 mod fuzz;
 mod outcome;
 mod report;
+mod semver;
 mod sim;
 mod suite;
 mod tidy;
@@ -51,6 +52,8 @@ enum Task {
     },
     /// Build the examples of the libraries' READMEs, each in an empty project
     Examples,
+    /// Check that the crates still offer what each release did
+    Semver,
     /// Dependencies: bans, licences and sources
     Deny,
     /// The `#[test]` functions of the workspace, or some of them
@@ -80,8 +83,12 @@ enum Task {
     Cross,
     /// The tests that need only Rust
     Test,
-    /// Everything else: lints, slow tests, outside clients and tools, conformance, cluster scenarios
-    Verify,
+    /// Lints, the simulation, conformance, cluster scenarios and the manual
+    Verify {
+        /// Also the official clients, long crash tests, mutants, released interfaces and other systems
+        #[arg(long)]
+        full: bool,
+    },
 }
 
 fn main() -> ExitCode {
@@ -100,9 +107,10 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
     let outcome = match task {
         Task::Tidy => tidy::run(&workspace)?,
         Task::Fmt => cargo::fmt(&workspace)?,
-        Task::Clippy { alone: false } => cargo::clippy(&workspace, &[])?,
+        Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
         Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
         Task::Examples => examples::run(&workspace)?,
+        Task::Semver => semver::run(&workspace)?,
         Task::Deny => deny::run(&workspace)?,
         Task::Unit(arguments) => suite::run(&workspace, arguments)?,
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,
@@ -115,7 +123,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Dist(arguments) => dist::run_all(&workspace, arguments)?,
         Task::Cross => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
         Task::Test => return Ok(checks::test(&workspace)),
-        Task::Verify => return Ok(checks::verify(&workspace)),
+        Task::Verify { full } => return Ok(checks::verify(&workspace, *full)),
     };
     if let Some(why) = &outcome.skipped {
         report::say(format_args!("SKIPPED: {why}"));

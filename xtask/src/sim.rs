@@ -28,6 +28,12 @@ pub(crate) fn run_seeds(workspace: &Workspace, arguments: &Arguments) -> Result<
     counted(command(workspace, program, &[]).args(&arguments.given))
 }
 
+/// Checks that the simulation detects each of its mutants.
+pub(crate) fn run_mutants(workspace: &Workspace) -> Result<Outcome> {
+    let given = vec!["--mutant=all".to_owned()];
+    run_seeds(workspace, &Arguments { given })
+}
+
 /// Builds the command that runs the seeds of the tests.
 pub(crate) fn default_seeds(workspace: &Workspace) -> Result<Command> {
     cargo::build(workspace, "natterjack-sim")?;

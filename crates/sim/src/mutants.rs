@@ -39,8 +39,16 @@ pub const MUTANTS: &[Mutant] = &[
         150,
         "a member acknowledges an entry before it is synced",
     ),
-    detected("tail-unsynced", 300, "a follower acknowledges an entry of its log tail before it is synced"),
-    detected("tail-unknown", 300, "a member votes or campaigns while openraft does not know its log tail"),
+    detected(
+        "tail-unsynced",
+        300,
+        "a follower acknowledges an entry of its log tail before it is synced",
+    ),
+    detected(
+        "tail-unknown",
+        300,
+        "a member votes or campaigns while openraft does not know its log tail",
+    ),
     detected("vote-unsynced", 100, "a member grants a vote before it is synced"),
     detected("journal-unsynced", 50, "the journal is written but not synced"),
     detected(

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | none | `cargo xtask test` |
 //! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify`, which also runs all tests of the simulation |
+//! | `#[ignore = "slowest"]` | `cargo xtask verify --full` |
 //! | any other `#[ignore]` | nothing; see the test for its command |
 
 mod discover;
@@ -161,6 +162,13 @@ impl Suite {
             server: std::path::absolute(server)?,
             tests,
         })
+    }
+
+    /// Leaves out the tests that take minutes.
+    pub(crate) fn without_slowest(mut self) -> Self {
+        self.tests
+            .retain(|test| test.ignored.as_deref() != Some("slowest"));
+        self
     }
 
     /// Runs all tests of `selection`.

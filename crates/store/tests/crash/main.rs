@@ -93,7 +93,7 @@ fn check_all(name: &str, run: &Run, seeds: u64) -> States {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slowest"]
 fn every_crash_point_of_every_script() {
     let states: States = of_each(&all_scripts(), |script| {
         exhaust(script, SyncMode::Always, seeds())
@@ -157,6 +157,7 @@ fn of_all(every: usize, faults: impl Fn(usize) -> Faults + Sync) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_sync_ends_everything_and_loses_nothing() {
     let faults = |place| Faults {
         fail_sync_from: Some(place),
@@ -215,6 +216,7 @@ fn nothing_is_made_up_when_syncs_are_rare() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stale_block_is_never_taken_for_the_truth() {
     let mut noticed = 0;
     for name in [
@@ -243,7 +245,7 @@ fn a_stale_block_is_never_taken_for_the_truth() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slowest"]
 fn every_crash_point_of_encrypted_and_compressed_streams() {
     let codings = [
         Coding::sealed(Cipher::ChaCha20Poly1305, true),
@@ -270,6 +272,7 @@ fn every_crash_point_of_a_store_that_gets_a_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_crash_point_of_a_restore_leaves_all_or_nothing() {
     let codings = [
         Coding::default(),

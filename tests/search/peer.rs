@@ -19,6 +19,14 @@ const KNOWN: &[(&str, &str)] = &[
         "a longer subject would close a route; see `limits.md`",
     ),
     (
+        "deliver subject not valid",
+        "a snapshot's subject has the same limit",
+    ),
+    (
+        "header size exceeds",
+        "nats-server answers the start of a fast batch before it checks the message",
+    ),
+    (
         "no sequence numbers left",
         "nats-server lets sequences wrap around",
     ),

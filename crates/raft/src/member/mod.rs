@@ -111,7 +111,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     catch_up_to: AtomicU64,
     /// Whether a read has waited for a commit since the last entries arrived.
     has_waiting_reads: AtomicBool,
-    read_grant: Mutex<Option<replication::catch_up::ReadGrant>>,
+    read_grant: Mutex<Option<replication::read_grant::ReadGrant>>,
     has_restarted: bool,
     fence: epoch::EpochFence,
 }

@@ -104,6 +104,31 @@ fn a_restarted_replica_answers_no_direct_get_before_it_has_caught_up() -> Outcom
     })
 }
 
+#[test]
+fn the_first_direct_get_on_each_server_sees_the_last_message_of_a_burst() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let mut clients = Vec::new();
+        for server in &servers {
+            clients.push(server.client().await?);
+        }
+        let config = json!({"name": "S", "num_replicas": 3, "allow_direct": true});
+        api(&clients[0], "STREAM.CREATE.S", &config.to_string()).await?;
+        let jetstream = servers[0].jetstream().await?;
+        for number in 1..=500 {
+            fill(&jetstream, "S", number..=number).await?;
+        }
+        let first_get = async |client: &Client| {
+            let get = || client.request("$JS.API.DIRECT.GET.S", r#"{"seq":500}"#.into());
+            retry("a first answer", get).await
+        };
+        for answer in futures_util::future::join_all(clients.iter().map(first_get)).await {
+            assert_eq!(answer?.status, None);
+        }
+        Ok(())
+    })
+}
+
 /// Number of messages that `server` has sent to other servers.
 async fn routed(server: &Server) -> Outcome<u64> {
     let page = server.page("/routez").await?;

@@ -4,7 +4,7 @@
 //! If a needed follower fails, a commit waits for the delay once. That follower then stops counting as prompt.
 //!
 //! Where followers may serve reads, one that is about to does so only after it has asked the leader where its log ends.
-//! That suspends lazy replication for a while (see `catch_up`).
+//! That suspends lazy replication for a while (see `read_grant`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -52,6 +52,19 @@ fn a_lease_ends_before_another_member_leads() {
     });
 }
 
+/// A group that is lazy until a read, and its leader. Nothing else makes a follower lag.
+async fn lazy_until_read() -> (World<Recorder>, ServerId) {
+    let world = World::<Recorder>::bootstrap(&ALL).await;
+    world.set_steady_latency(Duration::from_micros(400));
+    for id in ALL {
+        world.member(id).unwrap().set_lazy_until_read();
+        world.disk(id).set_latency(Some(Duration::from_micros(100)));
+    }
+    world.await_agreement().await;
+    let leader = world.leader().await;
+    (world, leader)
+}
+
 /// Commits a burst, and returns a follower that lacks its last entry, with that entry.
 async fn lagging_follower(world: &World<Recorder>, leader: ServerId) -> Option<(ServerId, LogIndex)> {
     for _ in 0..30 {
@@ -67,14 +80,7 @@ async fn lagging_follower(world: &World<Recorder>, leader: ServerId) -> Option<(
 #[test]
 fn replication_is_lazy_until_a_follower_prepares_to_read() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Recorder>::bootstrap(&ALL).await;
-        world.set_steady_latency(Duration::from_micros(400));
-        for id in ALL {
-            world.member(id).unwrap().set_lazy_until_read();
-            world.disk(id).set_latency(Some(Duration::from_micros(100)));
-        }
-        world.await_agreement().await;
-        let leader = world.leader().await;
+        let (world, leader) = lazy_until_read().await;
         for _ in 0..2 {
             sleep(ms(11_000)).await;
             let (follower, acknowledged) = lagging_follower(&world, leader).await.unwrap();
@@ -96,19 +102,33 @@ fn replication_is_lazy_until_a_follower_prepares_to_read() {
 }
 
 #[test]
-fn a_follower_reads_without_its_leader_and_asks_the_next_one_again() {
-    SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Recorder>::bootstrap(&ALL).await;
-        world.await_agreement().await;
-        let leader = world.leader().await;
-        let followers = [1 + leader % 3, 1 + (leader + 1) % 3].map(|id| world.member(id).unwrap());
-        world.power_cut(leader).await;
-        for member in &followers {
-            member.set_lazy_until_read();
+fn a_lagging_follower_whose_leader_fails_asks_the_next_one() {
+    for is_killed in [true, false] {
+        SimRuntime::with_seed(1).block_on(async move {
+            let (world, leader) = lazy_until_read().await;
+            let (follower, acknowledged) = lagging_follower(&world, leader).await.unwrap();
+            world.isolate(leader);
+            if is_killed {
+                world.power_cut(leader).await;
+            }
+            let member = world.member(follower).unwrap();
             member.prepare_reads().await;
+            assert!(member.read_floor() > Some(acknowledged));
+        });
+    }
+}
+
+#[test]
+fn a_follower_without_a_quorum_waits_only_once() {
+    SimRuntime::with_seed(1).block_on(async {
+        let (world, leader) = lazy_until_read().await;
+        let member = world.member(1 + leader % 3).unwrap();
+        world.isolate(1 + leader % 3);
+        for _ in 0..3 {
+            assert!(member.should_prepare_reads());
+            member.prepare_reads().await;
+            sleep(ms(5000)).await;
             assert_eq!(member.read_floor(), Some(LogIndex(0)));
         }
-        world.publish_until_committed(b"new term").await;
-        assert!(followers.iter().any(|member| member.read_floor().is_none()));
     });
 }

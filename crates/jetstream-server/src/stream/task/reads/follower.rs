@@ -21,6 +21,8 @@ const DEFER_TIMEOUT_NS: u64 = 50_000_000;
 
 /// The entry of a read that waits for the leader's answer.
 const UNKNOWN: LogIndex = LogIndex(u64::MAX);
+/// How long such a read is deferred at most. The answer may take an election.
+const UNKNOWN_TIMEOUT_NS: u64 = 2_500_000_000;
 
 /// A read that waits for a log entry to be applied.
 struct DeferredGet {
@@ -44,15 +46,16 @@ impl DeferredGets {
 
     /// Defers `read` until this replica has applied every entry that the client may know of, or returns it.
     pub(super) fn defer_until_current(&mut self, cx: &StreamContext, read: Read) -> Option<Read> {
-        let Some(last) = last_known(cx) else {
-            self.ask_leader(cx);
-            return self.defer(cx, Some(UNKNOWN), read);
-        };
+        let last = last_known(cx).unwrap_or(UNKNOWN);
+        self.ask_leader(cx);
         self.defer(cx, Some(last), read)
     }
 
+    /// Asks the leader where the log ends, unless a recent answer still holds.
     fn ask_leader(&mut self, cx: &StreamContext) {
         if let Log::Member(replication) = &cx.log
+            && cx.is_follower
+            && replication.driver.member().should_prepare_reads()
             && !std::mem::replace(&mut self.is_asking_leader, true)
         {
             let (member, stream) = (Arc::clone(replication.driver.member()), Arc::clone(&cx.stream));
@@ -86,9 +89,14 @@ impl DeferredGets {
         let Some(entry) = awaited else {
             return Some(read);
         };
+        let timeout_ns = if entry == UNKNOWN {
+            UNKNOWN_TIMEOUT_NS
+        } else {
+            DEFER_TIMEOUT_NS
+        };
         self.queue.push_back(DeferredGet {
             entry,
-            deadline_ns: clock::mono() + DEFER_TIMEOUT_NS,
+            deadline_ns: clock::mono() + timeout_ns,
             read,
         });
         None

@@ -184,6 +184,7 @@ impl Round {
             std::thread::sleep(TIMER_WAIT);
             self.settle()?;
         }
+        self.servers.check_log_lines()?;
         self.servers.check_processes()
     }
 

@@ -14,6 +14,8 @@ use crate::finding::{Checked, Finding};
 pub(crate) const DEADLINE: Duration = Duration::from_secs(40);
 /// The tenant's limit for files, and that for memory, bytes.
 pub(crate) const TENANT_BYTES: u64 = 16 << 20;
+/// The server shortens a text to an eighth of this, before it escapes control characters.
+const LOG_LINE_BYTES_MAX: usize = 64 << 10;
 /// Resident memory that no server may exceed, bytes.
 const MEMORY_CAP: u64 = 512 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -162,6 +164,19 @@ impl Servers {
             *server = server.respawn()?;
         }
         self.wait_until_healthy()
+    }
+
+    /// Checks that no server has copied a long text from a request into its log.
+    pub(crate) fn check_log_lines(&self) -> Checked {
+        for server in &self.servers {
+            if let Some(line) = server.log()?.lines().find(|line| line.len() > LOG_LINE_BYTES_MAX) {
+                return Err(Finding::new(
+                    "a long log line",
+                    &line[..line.floor_char_boundary(200)],
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that no server has panicked, ended, exceeded the memory cap, closed a route or diverged.

@@ -329,6 +329,19 @@ const fn level_label(level: Level) -> &'static str {
     }
 }
 
+/// Longest text of an error, warning or notice, bytes. Many quote what a client has sent.
+const TEXT_BYTES_MAX: usize = 8192;
+
+/// Removes the middle of a long `text`, since its end usually has the cause.
+fn shortened(mut text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
+        let from = text.floor_char_boundary(TEXT_BYTES_MAX / 2);
+        let to = text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 2);
+        text.replace_range(from..to, "...");
+    }
+    text
+}
+
 /// The `tracing` layer that forwards events to the installed logger.
 struct LoggerLayer;
 
@@ -350,7 +363,7 @@ impl<S: Subscriber> Layer<S> for LoggerLayer {
             FATAL => "FTL",
             _ => level_label(*event.metadata().level()),
         };
-        logger.write(label, &text.0);
+        logger.write(label, &if label == "FTL" { text.0 } else { shortened(text.0) });
     }
 }
 
@@ -386,6 +399,13 @@ mod tests {
         assert_eq!(parts[0], format!("[{}]", std::process::id()));
         assert_eq!((parts[1].len(), parts[2].len()), (10, 15), "{line}");
         assert_eq!(&parts[3..].join(" "), "[INF] Server is ready\n");
+    }
+
+    #[test]
+    fn a_long_text_keeps_its_start_and_end() {
+        let text = shortened(format!("start{}: the cause", "é".repeat(300_000)));
+        assert!(text.starts_with("starté") && text.ends_with("é: the cause"));
+        assert!(text.len() <= TEXT_BYTES_MAX + 3);
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub(crate) mod leaders;
 pub(crate) mod logs;
 pub(crate) mod messages;
 pub(crate) mod order;
+pub(crate) mod syncs;
 pub(crate) mod votes;
 
 use std::fmt;
@@ -33,6 +34,7 @@ pub(crate) struct Checks {
     pub(crate) leaders: Mutex<leaders::Leaders>,
     pub(crate) logs: Mutex<logs::Logs>,
     pub(crate) digests: Mutex<digests::Digests>,
+    pub(crate) syncs: Mutex<syncs::Syncs>,
     pub(crate) votes: Mutex<votes::Votes>,
     pub(crate) messages: Mutex<messages::Messages>,
     pub(crate) deliveries: Mutex<deliveries::Deliveries>,

@@ -23,6 +23,10 @@ pub(crate) struct Identity {
 impl ServerDisk {
     pub(crate) fn storage(&self, identity: Identity, log: Arc<JournalLog>) -> Arc<dyn LogStorage> {
         self.schedule_write();
+        self.checks
+            .syncs
+            .lock()
+            .record(identity.group, self.me, log.extent().last);
         Arc::new(CheckedLog {
             identity,
             log,
@@ -76,7 +80,9 @@ impl LogStorage for CheckedLog {
             entries.last().map(|entry| entry.at),
         );
         let done: Done = Box::new(move |outcome| {
-            disk.set_durable(group, last.filter(|_| outcome.is_ok()));
+            let last = last.filter(|_| outcome.is_ok());
+            disk.checks.syncs.lock().record(group, disk.me, last);
+            disk.set_durable(group, last);
             done(outcome);
         });
         if has("append-unsynced") {
@@ -131,6 +137,11 @@ impl LogStorage for CheckedLog {
 
     fn restart(&self, at: Position) {
         self.log.restart(at);
+        self.disk
+            .checks
+            .syncs
+            .lock()
+            .record(self.identity.group, self.disk.me, Some(at));
         self.disk.set_durable(self.identity.group, Some(at));
         self.disk.schedule_write();
     }

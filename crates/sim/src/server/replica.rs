@@ -332,6 +332,11 @@ impl SimReplica {
         let key = key ^ (epoch_of(at.term) << 40);
         let is_same = checks.logs.lock().committed(key, at.index, payload);
         checks.record_for_stream(stream, is_same);
+        if matches!(payload, Payload::Own(..)) {
+            let matched = self.driver.member().status().matched;
+            let is_synced = checks.syncs.lock().check(group, &matched);
+            checks.record_for_stream(stream, is_synced);
+        }
         match payload {
             Payload::Own(_, body) | Payload::Body(body) => {
                 checks.copies.lock().commit(stream, group, at);

@@ -41,13 +41,13 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     detected(
         "tail-unsynced",
-        300,
+        50,
         "a follower acknowledges an entry of its log tail before it is synced",
     ),
     detected(
-        "tail-unknown",
-        300,
-        "a member votes or campaigns while openraft does not know its log tail",
+        "tail-unmatched",
+        100,
+        "a follower stores entries in its log tail that do not continue its log",
     ),
     detected("vote-unsynced", 100, "a member grants a vote before it is synced"),
     detected("journal-unsynced", 50, "the journal is written but not synced"),
@@ -210,7 +210,11 @@ pub const MUTANTS: &[Mutant] = &[
     // `tests/store/resources/leaving.rs` of `natterjack-store` covers this one.
     undetected("damage-uncounted", "damaged messages leave with 0 bytes"),
     // None of the first dozen seeds detects these mutants, nor for some of them the first 60. Tests of
-    // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored` and `raft-purges`.
+    // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored`, `raft-purges` and `tail-unknown`.
+    undetected(
+        "tail-unknown",
+        "a member votes or campaigns while openraft does not know its log tail",
+    ),
     undetected("epochs-mixed", "an abandoned replica joins the promoted one"),
     undetected("vote-apart", "votes are durable before earlier appends"),
     undetected(

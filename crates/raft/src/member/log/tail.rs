@@ -180,7 +180,8 @@ impl Tail {
         }
         let end = state.open.filter(|(vote, _)| *vote == request.vote);
         let end = end.map(|(_, last)| last);
-        if let Some((last, bytes)) = deferrable.filter(|_| end.is_some() && end == request.prev_log_id) {
+        let continues = end.is_some() && (end == request.prev_log_id || seeded::has("tail-unmatched"));
+        if let Some((last, bytes)) = deferrable.filter(|_| continues) {
             let index = Position::from_raft(last).index;
             let durable = self.store(&request.entries, index);
             state.open = Some((request.vote, last));

@@ -51,6 +51,12 @@ const ELECTION_ERRORS: &[&str] = &[
     "peer offline",
 ];
 
+/// Error codes that end without the operator: no suitable peer (10005, 10075), a server or stream that is not known yet
+/// (10040, 10044, 10059) or offline (10118, 10119), and an earlier change in progress (10124, 10202, 10226).
+const REFUSALS: [u64; 10] = [
+    10005, 10040, 10044, NOT_FOUND, 10075, 10118, 10119, 10124, 10202, 10226,
+];
+
 fn is_election_error(error: &str) -> bool {
     let error = error.to_lowercase();
     ELECTION_ERRORS.iter().any(|text| error.contains(text))
@@ -73,13 +79,16 @@ where
 /// a peer catches up or an earlier change is in progress. `attempt` returns a refusal as an error with the JSON reply.
 ///
 /// # Errors
-/// An error that is neither a refusal nor caused by an election, or the deadline passes.
+/// An error that is neither in `REFUSALS` nor caused by an election, or the deadline passes.
 pub async fn until_accepted<T, F, A>(what: &str, attempt: A) -> Outcome<T>
 where
     A: FnMut() -> F,
     F: Future<Output = Outcome<T>>,
 {
-    let is_temporary = |error: &str| is_election_error(error) || error.contains("\"err_code\":");
+    let is_temporary = |error: &str| {
+        let has_code = |code| error.contains(&format!("\"err_code\":{code}"));
+        is_election_error(error) || REFUSALS.iter().any(has_code)
+    };
     repeat_while(what, is_temporary, attempt).await
 }
 

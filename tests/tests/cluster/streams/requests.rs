@@ -168,25 +168,19 @@ fn an_account_moves_its_own_stream_and_no_other() -> Outcome {
     })
 }
 
+/// With several replicas an election would decide, and a stalled server can lose it.
 #[test]
 fn the_requesters_server_leads_a_new_stream_unless_it_leads_more() -> Outcome {
     run_within(LIMIT, async {
-        // A busy machine may elect another server than the intended one.
-        for _ in 0..3 {
-            let servers = whole_cluster(3).await?;
-            let mut leaders = Vec::new();
-            for (name, at) in [("A", 2), ("B", 0), ("C", 0), ("D", 1)] {
-                let (client, config) = (
-                    servers[at].client().await?,
-                    json!({"name": name, "num_replicas": 3}),
-                );
-                let made = ask_until(&client, &format!("STREAM.CREATE.{name}"), &config, is_done).await?;
-                leaders.push(made["cluster"]["leader"].clone());
-            }
-            if leaders == ["n3", "n1", "n2", "n2"] {
-                return Ok(());
-            }
+        let servers = whole_cluster(3).await?;
+        for (name, at, leader) in [("A", 2, "n3"), ("B", 0, "n1"), ("C", 0, "n2"), ("D", 1, "n2")] {
+            let (client, config) = (
+                servers[at].client().await?,
+                json!({"name": name, "num_replicas": 1}),
+            );
+            let made = ask_until(&client, &format!("STREAM.CREATE.{name}"), &config, is_done).await?;
+            assert_eq!(made["cluster"]["leader"], leader, "stream {name}");
         }
-        Err("other servers lead".into())
+        Ok(())
     })
 }

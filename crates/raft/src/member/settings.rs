@@ -34,11 +34,7 @@ pub(super) fn settings() -> Config {
         allow_log_reversion: Some(true),
         // Drivers make checkpoints and purge the log. openraft's own purge would lag behind theirs.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: if seeded::has("raft-purges") {
-            1000
-        } else {
-            u64::MAX
-        },
+        max_in_snapshot_log_to_keep: u64::MAX,
         // The core blocks when the state machine's channel is full, and the state machine blocks when this channel is
         // full, so a small limit would deadlock. The channel allocates on demand, and each notification answers a
         // bounded request.

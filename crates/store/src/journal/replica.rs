@@ -13,7 +13,6 @@ use super::writer::{Entry, Writer};
 use crate::batch::EntryBody;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::member::{EntryLocation, Log};
-use crate::seeded;
 
 /// Kind of a frame in a replica's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -217,7 +216,7 @@ impl Writer {
     /// Copies a hard state to the current file when it is the only needed frame of an old file, so that the file can be
     /// freed.
     pub(super) fn relocate_hard_states(&mut self) {
-        if self.hard_states.is_empty() || seeded::has("heads-let-go") {
+        if self.hard_states.is_empty() {
             return;
         }
         let free = self.files.freeable(&self.released);

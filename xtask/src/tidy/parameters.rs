@@ -2,7 +2,7 @@
 
 /// Released public functions that keep their signature, with the end of their file's path.
 const RELEASED: &[(&str, &str)] = &[
-    ("jetstream/src/archive.rs", "add"),
+    ("formats/src/archive.rs", "add"),
     ("jetstream/src/consumer/ack.rs", "on_ack"),
     ("jetstream/src/group/calls.rs", "on_ack"),
 ];

@@ -42,6 +42,9 @@ pub(crate) struct Arguments {
     /// Run only nats-server and compare it with the recorded answers
     #[arg(long, alias = "peer-only")]
     pub(crate) nats_server_only: bool,
+    /// Run only our server and compare it with the recorded answers
+    #[arg(long, conflicts_with_all = ["nats_server_only", "update"])]
+    pub(crate) recorded: bool,
     /// Record nats-server's answers in the transcripts
     #[arg(long)]
     pub(crate) update: bool,
@@ -77,7 +80,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
         return Ok(Outcome::skipped(why.clone()));
     }
     let programs = Programs {
-        theirs: theirs.as_deref().ok(),
+        theirs: theirs.as_deref().ok().filter(|_| !arguments.recorded),
         ours: ours.as_deref(),
     };
     let filter = arguments.filter.as_deref();
@@ -102,7 +105,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     }
     let mut outcome = judge.outcome;
     outcome.failures.iter().for_each(say);
-    if let Err(why) = theirs {
+    if let (Err(why), false) = (theirs, arguments.recorded) {
         let lone = Outcome::skipped(format!(
             "no nats-server ({why}): compared with recorded answers only"
         ));

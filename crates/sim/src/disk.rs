@@ -128,11 +128,16 @@ impl ServerDisk {
     }
 
     pub(crate) fn journal_files(&self) -> usize {
-        let files = self.state.lock().disk.files();
-        files
-            .iter()
-            .filter(|(path, _)| path.extension().is_some_and(|kind| kind == "jnl"))
-            .count()
+        self.files("jnl").len()
+    }
+
+    /// The files with this `extension`, oldest first.
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let files = self.state.lock().disk.files().into_iter();
+        let mut paths: Vec<PathBuf> = files.map(|(path, _)| path).collect();
+        paths.retain(|path| path.extension().is_some_and(|kind| kind == extension));
+        paths.sort();
+        paths
     }
 
     /// Cuts the power at a random point of the writes of `work`. None of them reports its completion.
@@ -244,6 +249,27 @@ impl ServerDisk {
         let byte = usize::try_from(random(*len as u64)).unwrap_or(0);
         disk.flip(path, byte, 3);
         format!("{} flipped at {byte} of {len}", path.display())
+    }
+
+    /// Removes the newest file of the journal, while the power is off.
+    pub(crate) fn lose_newest_journal_file(&self) {
+        self.state.lock().is_faulty = true;
+        let disk = self.state.lock().disk.clone();
+        if let Some(path) = self.files("jnl").pop() {
+            let removed = disk.remove(&path);
+            let synced = path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
+            self.checks
+                .record(removed.and(synced).map_err(|error| error.to_string()));
+        }
+    }
+
+    /// Flips a bit in one of the first messages of the oldest segment, while the power is off.
+    pub(crate) fn damage_oldest_segment(&self) {
+        self.state.lock().is_faulty = true;
+        if let Some(path) = self.files("dat").first() {
+            let byte = usize::try_from(300 + random(500)).unwrap_or(0);
+            self.state.lock().disk.flip(path, byte, 3);
+        }
     }
 
     /// Schedules the pending writes to complete after the disk's latency.

@@ -64,7 +64,7 @@ pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()>
 }
 
 /// Reads all messages on faulty disks, like the store's daily scrub: corruption is detected and repaired only once it is read.
-fn scrub(world: &World) {
+pub(crate) fn scrub(world: &World) {
     for (id, replica) in world.streams().iter().flat_map(|spec| world.replicas(spec.id)) {
         if world.disk(id).is_faulty() {
             replica.with(|replica, _| drop(replica.content()));

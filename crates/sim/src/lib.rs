@@ -6,6 +6,7 @@
 mod checks;
 mod clients;
 mod disk;
+mod drills;
 mod faults;
 mod healing;
 mod logs;
@@ -19,6 +20,7 @@ mod streams;
 mod time;
 mod world;
 
+pub use drills::Drill;
 pub use faults::allow_absences;
 pub use pace::Pace;
 pub use run::{Report, catch_panics, run, run_at};

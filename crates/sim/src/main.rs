@@ -45,8 +45,7 @@ struct Arguments {
     /// Number of parallel runs [default: number of cores]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Enable these deliberate bugs one at a time, and fail unless each is detected; `all` selects every bug that some
-    /// seed is known to detect
+    /// Enable these deliberate bugs one at a time, and fail unless each is detected; `all` selects every one
     #[arg(long, value_delimiter = ',')]
     mutant: Vec<String>,
 }
@@ -75,7 +74,7 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
     let end = arguments
         .seconds
         .map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let seeds = arguments.seeds.or_else(|| mutant?.seeds).unwrap_or(SEEDS);
+    let seeds = arguments.seeds.or_else(|| Some(mutant?.seeds)).unwrap_or(SEEDS);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let work = || {
         mutants::enable(mutant);
@@ -84,7 +83,9 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
             if n >= seeds {
                 break;
             }
-            let report = arguments.run(arguments.from + n, false);
+            let n = arguments.from + n;
+            let drill = mutant.and_then(|mutant| mutant.drill);
+            let report = arguments.run(drill.map_or(n, |drill| drill.seed(n)), false);
             FORFEITED.fetch_add(u64::from(report.forfeited > 0), Ordering::Relaxed);
             done.fetch_add(1, Ordering::Relaxed);
             if let Some(violation) = &report.violation {
@@ -133,12 +134,15 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
 fn run_mutants(arguments: &Arguments) -> bool {
     let (mut all_detected, mut count) = (true, 0);
     let is_all = arguments.mutant.iter().any(|name| name == "all");
-    let is_selected = |mutant: &&Mutant| {
-        is_all && mutant.seeds.is_some() || arguments.mutant.iter().any(|name| name == mutant.name)
-    };
+    let is_selected = |mutant: &&Mutant| is_all || arguments.mutant.iter().any(|name| name == mutant.name);
     for mutant in MUTANTS.iter().filter(is_selected) {
         count += 1;
         let begin = Instant::now();
+        if let Some(seed) = arguments.seed {
+            mutants::enable(Some(mutant));
+            all_detected &= !run_one(arguments, seed);
+            continue;
+        }
         let (ran, failed) = run_all(arguments, Some(mutant), true);
         let verdict = match failed.first() {
             Some(report) => {

@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 
+use crate::Drill;
+
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutant {
@@ -10,25 +12,27 @@ pub struct Mutant {
     pub name: &'static str,
     /// A description of the bug.
     pub description: &'static str,
-    /// The number of seeds within which the bug is detected, or `None` if no seed has detected it yet.
-    pub seeds: Option<u64>,
+    /// The number of seeds within which the bug is detected.
+    pub seeds: u64,
+    /// The drill that exposes the bug. Only seeds with that drill are run.
+    pub drill: Option<Drill>,
 }
 
 const fn detected(name: &'static str, seeds: u64, description: &'static str) -> Mutant {
-    let seeds = Some(seeds);
     Mutant {
         name,
         description,
         seeds,
+        drill: None,
     }
 }
 
-const fn undetected(name: &'static str, description: &'static str) -> Mutant {
-    let seeds = None;
+const fn drilled(name: &'static str, drill: Drill, description: &'static str) -> Mutant {
     Mutant {
         name,
         description,
-        seeds,
+        seeds: 20,
+        drill: Some(drill),
     }
 }
 
@@ -207,42 +211,60 @@ pub const MUTANTS: &[Mutant] = &[
         300,
         "a consumer's own group ends without handing its last acknowledgements over",
     ),
-    // `tests/store/resources/leaving.rs` of `natterjack-store` covers this one.
-    undetected("damage-uncounted", "damaged messages leave with 0 bytes"),
-    // None of the first dozen seeds detects these mutants, nor for some of them the first 60. Tests of
-    // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored`, `raft-purges` and `tail-unknown`.
-    undetected(
-        "tail-unknown",
-        "a member votes or campaigns while openraft does not know its log tail",
+    detected(
+        "deposed-unheard",
+        50,
+        "a leader that votes for another keeps leading",
     ),
-    undetected("epochs-mixed", "an abandoned replica joins the promoted one"),
-    undetected("vote-apart", "votes are durable before earlier appends"),
-    undetected(
-        "heads-let-go",
-        "a journal file with the only copy of a vote is removed",
+    drilled(
+        "doubts-ignored",
+        Drill::LostDisk,
+        "a member that has lost data votes immediately",
     ),
-    undetected(
+    drilled(
         "newest-forgotten",
-        "a server that lost the newest file of its journal does not notice; seen with `--absences`",
+        Drill::LostJournalFile,
+        "a server that lost the newest file of its journal does not notice",
     ),
-    undetected("raft-purges", "openraft purges by its own policy as well"),
-    undetected("doubts-ignored", "a member that has lost data votes immediately"),
-    undetected("deposed-unheard", "a leader that votes for another keeps leading"),
-    undetected(
+    drilled(
+        "tail-unknown",
+        Drill::LostLeader,
+        "a member does not pass its log tail to openraft before it votes or campaigns",
+    ),
+    drilled(
+        "vote-apart",
+        Drill::SlowFollowers,
+        "votes are durable before earlier appends",
+    ),
+    drilled(
         "void-applied",
+        Drill::Refusal,
         "messages are applied although messages with earlier sequences are missing",
     ),
-    undetected(
+    drilled(
+        "commands-early",
+        Drill::Refusal,
+        "a command does not wait for the messages it depends on",
+    ),
+    drilled(
         "copy-untrimmed",
+        Drill::Snapshot,
         "a replica that installed a snapshot keeps deleted messages",
     ),
-    undetected(
+    drilled(
         "copy-unsaved",
+        Drill::Snapshot,
         "a replica rejoins before its installed snapshot is durable",
     ),
-    undetected(
-        "commands-early",
-        "a command does not wait for the messages it depends on",
+    drilled(
+        "damage-uncounted",
+        Drill::DamagedDeletion,
+        "damaged messages leave with 0 bytes",
+    ),
+    drilled(
+        "epochs-mixed",
+        Drill::Rescue,
+        "an abandoned replica joins the promoted one",
     ),
 ];
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
+use crate::drills::Drill;
 use crate::faults::{inject_faults, interrupt_elections, long_absence, move_consumer};
 use crate::healing::{await_check, heal, is_settled};
 use crate::logs;
@@ -105,10 +106,12 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     }
 }
 
-fn choose_streams(is_operated: bool, is_ordered: bool) -> Vec<Spec> {
+fn choose_streams(is_operated: bool, is_ordered: bool, is_drill: bool) -> Vec<Spec> {
     let kinds = [Kind::Plain, Kind::Limited, Kind::WorkQueue, Kind::Interest];
     let mut chosen: Vec<Kind> = kinds.into_iter().filter(|_| chance(35)).collect();
-    if chosen.is_empty() {
+    if is_drill {
+        chosen = vec![Kind::Plain];
+    } else if chosen.is_empty() {
         chosen.extend(pick(kinds));
     }
     let spec = |(id, kind)| Spec {
@@ -123,7 +126,8 @@ fn choose_streams(is_operated: bool, is_ordered: bool) -> Vec<Spec> {
 
 async fn simulate(checks: Arc<Checks>, pace: Pace, seed: u64) {
     let is_operated = !seed.is_multiple_of(4);
-    let world = World::new(choose_streams(is_operated, seed % 8 == 2), &checks);
+    let streams = choose_streams(is_operated, seed % 8 == 2, Drill::of(seed).is_some());
+    let world = World::new(streams, &checks);
     let operator = if is_operated {
         Operator::busy(&world)
     } else {
@@ -189,6 +193,9 @@ async fn run_scenario(
     }
     if seed % INTERRUPTED_ELECTIONS_EVERY == 4 {
         interrupt_elections(world).await;
+    }
+    if let Some(drill) = Drill::of(seed) {
+        drill.run(world).await?;
     }
     inject_faults(world, &mut operator, FAULT_DURATION, pace).await;
     clean_up(world).await;

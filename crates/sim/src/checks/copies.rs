@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_raft::member::{Position, ServerId};
 
+use crate::streams::OWN_GROUP;
 use crate::world::World;
 
 #[derive(Debug, Default)]
@@ -58,6 +59,14 @@ impl World {
             .map(|spec| spec.id)
             .filter(is_only)
             .collect()
+    }
+
+    /// Allows redeliveries by consumers with their own group. Such a group has two members, and after losing a server it
+    /// can only continue from its last summary.
+    pub(crate) fn allow_repeats(&self) {
+        for spec in self.streams() {
+            self.checks().deliveries.lock().allow_repeats(spec.id, OWN_GROUP);
+        }
     }
 
     pub(crate) fn forfeit(&self, stream: u64) {

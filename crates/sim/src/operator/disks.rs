@@ -10,7 +10,7 @@ use crate::clients::publisher;
 use crate::disk::Image;
 use crate::faults::Outages;
 use crate::healing::is_settled;
-use crate::streams::{Kind, OWN_GROUP, Spec};
+use crate::streams::{Kind, Spec};
 use crate::time::{chance, ms, now, pick, random, sleep, spawn};
 use crate::world::World;
 
@@ -58,14 +58,6 @@ pub(crate) fn may_lose_disk(world: &World, id: ServerId) -> bool {
     have_all_joined(world) && is_expendable(world, id)
 }
 
-/// Allows redeliveries by consumers with their own group. Such a group has two members, and after losing a server it
-/// can only continue from its last summary.
-pub(super) fn allow_repeats(world: &World) {
-    for spec in world.streams() {
-        world.checks().deliveries.lock().allow_repeats(spec.id, OWN_GROUP);
-    }
-}
-
 /// Stops a server and replaces its disk. If the disk has the last copy of a stream, the operator usually notices and
 /// keeps it.
 fn replace_disk(world: &World, id: ServerId, image: Image) -> bool {
@@ -76,7 +68,7 @@ fn replace_disk(world: &World, id: ServerId, image: Image) -> bool {
     world.stop(id, true);
     world.checks().trace(format_args!("{id} gets another disk"));
     only_here.into_iter().for_each(|stream| world.forfeit(stream));
-    allow_repeats(world);
+    world.allow_repeats();
     world.disk(id).replace(image);
     world.forget_destroyed_entries();
     true

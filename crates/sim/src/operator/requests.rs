@@ -89,7 +89,7 @@ pub(super) fn remove(world: &World, id: ServerId) {
         world.update_machine(id, |machine| {
             (machine.was_removed, machine.was_evacuated) = (true, true)
         });
-        super::disks::allow_repeats(world);
+        world.allow_repeats();
         async move { membership::remove_server(&*leader, id).await }
     });
 }

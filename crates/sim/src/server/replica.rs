@@ -308,6 +308,10 @@ impl SimReplica {
             .on_event(&mut self.group, event, now, &mut self.outbox);
         if let Some((at, payload)) = self.driver.member().applied_state().at.zip(committed) {
             self.check_entry(at, &payload);
+            if let Some(term) = before.filter(|term| *term < at.term) {
+                let why = format!("{} leads in term {term} until it applies {at}", self.links.me);
+                self.outbox.checks.record(Err(why));
+            }
         }
         if self.term() != before {
             self.trace(format_args!("leads: {:?}", self.term()));
@@ -361,6 +365,25 @@ impl SimReplica {
         }
     }
 
+    /// Checks that the member has not failed, and that the checkpoint and the log leave no gap.
+    fn check_status(&mut self) {
+        if self.driver.is_suspended() || self.links.world.disk(self.links.me).is_faulty() {
+            return;
+        }
+        let (me, status) = (self.links.me, self.driver.member().status());
+        let saved = self.group.store().checkpointed();
+        let why = if let Some(purged) = status.purged.filter(|purged| *purged > saved) {
+            format!("{me} has a checkpoint at {saved}, and no log before {purged}")
+        } else if let Some(failure) = status.failure {
+            format!("{me} fails on a disk without faults: {failure}")
+        } else {
+            return;
+        };
+        self.outbox
+            .checks
+            .record(Err(format!("group {}: {why}", self.identity.group)));
+    }
+
     /// Checks that the stream has no message of another stream.
     fn check_subject(&self, subject: &[u8]) {
         let stream = self.identity.stream;
@@ -404,6 +427,7 @@ impl SimReplica {
         self.upkeep_at = time::now() + UPKEEP_INTERVAL;
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.driver.purge_log(&mut self.group);
+        self.check_status();
         // The server switches this with the stream's configuration and consumers. Any setting must be safe.
         let member = Arc::clone(self.driver.member());
         member.set_lazy_replication(chance(80));
@@ -427,7 +451,7 @@ impl SimReplica {
         }
     }
 
-    fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         let are_online = self
             .driver
             .member()

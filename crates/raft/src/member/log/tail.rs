@@ -283,7 +283,7 @@ impl Tail {
     pub(crate) fn before_change(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         state.close();
-        if state.stored.is_some() && !seeded::has("tail-unknown") {
+        if state.stored.is_some() {
             return Err(io::Error::other("raft does not know the last entries of its log"));
         }
         Ok(())

@@ -1,0 +1,287 @@
+//! Drills: scripted faults that random ones almost never line up. Each runs on five servers, with one stream of three replicas under
+//! load. The usual checks judge it, and random faults follow.
+
+use std::time::Duration;
+
+use natterjack_cluster::LocalReplica as _;
+use natterjack_cluster::membership::quorum::LOST_AFTER;
+use natterjack_jetstream::{Command, Incoming, Now};
+use natterjack_raft::member::{ElectionAction, Event, ProposalId, Refusal, ServerId};
+use natterjack_store::LogIndex;
+
+use crate::disk::Image;
+use crate::healing::{await_check, is_settled};
+use crate::server::{ReplicaHandle, SimReplica};
+use crate::time::{ms, random, sleep};
+use crate::world::World;
+
+/// One in this many seeds begins with a drill.
+const EVERY: u64 = 16;
+/// The first such seed.
+const FIRST: u64 = 12;
+/// Time that is enough for an election.
+const ELECTION_TIME: Duration = ms(6_000);
+
+/// A scripted fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Drill {
+    /// Of the two servers with the last messages, one is down and the other has a new disk.
+    LostDisk,
+    /// The same, but only the newest file of the journal is lost.
+    LostJournalFile,
+    /// The leader dies while one follower has its last messages, in the log tail.
+    LostLeader,
+    /// A follower campaigns while both followers wait for their disks.
+    SlowFollowers,
+    /// The log refuses a message and accepts the next one. Then a command skips sequences behind a message in flight.
+    Refusal,
+    /// A follower misses deletions, and needs a snapshot.
+    Snapshot,
+    /// Messages are deleted that are damaged on a follower.
+    DamagedDeletion,
+    /// The stream is rescued from the laggard, while the others continue behind a partition. Then they return.
+    Rescue,
+}
+
+const ALL: [Drill; 8] = [
+    Drill::LostDisk,
+    Drill::LostJournalFile,
+    Drill::LostLeader,
+    Drill::SlowFollowers,
+    Drill::Refusal,
+    Drill::Snapshot,
+    Drill::DamagedDeletion,
+    Drill::Rescue,
+];
+
+impl Drill {
+    /// The drill that `seed` begins with.
+    #[must_use]
+    pub fn of(seed: u64) -> Option<Self> {
+        let turn = usize::try_from(seed / EVERY % ALL.len() as u64).ok()?;
+        (seed % EVERY == FIRST).then_some(ALL[turn])
+    }
+
+    /// The `n`th seed that begins with this drill.
+    #[must_use]
+    pub const fn seed(self, n: u64) -> u64 {
+        (n * ALL.len() as u64 + self as u64) * EVERY + FIRST
+    }
+
+    pub(crate) async fn run(self, world: &World) -> Option<()> {
+        // Fills a few segments and journal files.
+        sleep(ms(3_000)).await;
+        let Some(group) = Group::find(world) else {
+            let why = "a drill needs a leader and two followers";
+            world.checks().record(Err(why.into()));
+            return None;
+        };
+        world.checks().trace(format_args!("drill: {self:?}"));
+        match self {
+            Self::LostDisk => {
+                group
+                    .lose_copy(|id| world.disk(id).replace(Image::default()))
+                    .await
+            }
+            Self::LostJournalFile => {
+                group
+                    .lose_copy(|id| world.disk(id).lose_newest_journal_file())
+                    .await
+            }
+            Self::LostLeader => group.lose_leader().await,
+            Self::SlowFollowers => group.campaign_on_slow_disks().await,
+            Self::Refusal => group.refuse_and_skip().await,
+            Self::Snapshot => group.force_snapshot().await,
+            Self::DamagedDeletion => group.delete_damaged().await,
+            Self::Rescue => group.rescue().await,
+        }
+        for id in world.ids() {
+            world.start(id).await;
+        }
+        await_check(world, || is_settled(world)).await
+    }
+}
+
+/// The stream of a drill, and the roles of its servers.
+struct Group<'a> {
+    world: &'a World,
+    stream: u64,
+    leader: ServerId,
+    follower: ServerId,
+    /// The follower that misses entries.
+    laggard: ServerId,
+}
+
+impl<'a> Group<'a> {
+    fn find(world: &'a World) -> Option<Self> {
+        let stream = world.streams().first()?.id;
+        let mut replicas = world.replicas(stream);
+        replicas.sort_by_key(|(_, replica)| !replica.is_leader());
+        let [(leader, first), (follower, _), (laggard, _)] = &replicas[..] else {
+            return None;
+        };
+        first.is_leader().then_some(Self {
+            world,
+            stream,
+            leader: *leader,
+            follower: *follower,
+            laggard: *laggard,
+        })
+    }
+
+    fn replica(&self, id: ServerId) -> Option<ReplicaHandle> {
+        self.world.server(id)?.replica_of_stream(self.stream)
+    }
+
+    /// Commits messages for `time` without the laggard, and then kills the leader.
+    async fn outrun_laggard(&self, time: Duration) {
+        self.world.network().cut(self.leader, self.laggard);
+        sleep(time).await;
+        self.world.stop(self.leader, true);
+        self.world.network().heal();
+    }
+
+    async fn lose_copy(&self, lose: impl FnOnce(ServerId)) {
+        self.outrun_laggard(ms(300)).await;
+        self.world.stop(self.follower, true);
+        self.world.allow_repeats();
+        lose(self.follower);
+        self.world.start(self.follower).await;
+        sleep(ELECTION_TIME).await;
+    }
+
+    async fn lose_leader(&self) {
+        self.outrun_laggard(ms(20 + random(40))).await;
+        sleep(ELECTION_TIME).await;
+    }
+
+    async fn campaign_on_slow_disks(&self) {
+        let disks = [self.follower, self.laggard].map(|id| self.world.disk(id));
+        disks.iter().for_each(|disk| disk.stall(ms(4_000)));
+        sleep(ms(700)).await;
+        self.world.network().cut(self.leader, self.laggard);
+        sleep(ms(800)).await;
+        if let Some(member) = self.replica(self.laggard).and_then(|replica| replica.member()) {
+            member.act(ElectionAction::Elect { pre: false });
+        }
+        sleep(ms(400)).await;
+        self.world.network().heal();
+        disks.iter().for_each(|disk| disk.repair());
+    }
+
+    async fn refuse_and_skip(&self) {
+        self.world.with_leader(self.stream, |replica, now| {
+            // As when the leader's lease ends and is renewed between two proposals.
+            let flight = ProposalId(u64::MAX);
+            self.publish(replica, now, "refused");
+            let proposal = replica.group.take_proposal(now)?;
+            replica.group.proposed(LogIndex(flight.0), proposal);
+            self.publish(replica, now, "void");
+            replica.round(now);
+            let why = Refusal::NoQuorum;
+            let (event, outbox) = (Event::Refused { flight, why }, &mut replica.outbox);
+            Some(replica.driver.on_event(&mut replica.group, event, now, outbox))
+        });
+        sleep(ms(1_000)).await;
+        let is_void =
+            |replica: &mut SimReplica, _| replica.content().messages.iter().all(|(_, id)| id != "void");
+        if self.world.with_leader(self.stream, is_void) != Some(true) {
+            let why = "a message is stored although the one before it was refused";
+            return self.world.checks().record(Err(why.into()));
+        }
+        // Further than the publishers can get while the check waits.
+        let last = 100_000;
+        self.world.with_leader(self.stream, |replica, now| {
+            self.publish(replica, now, "before");
+            let ts_ns = now.wall_ns;
+            replica.group.propose(Command::Skip { last, ts_ns }, None);
+            replica.round(now);
+        });
+        let has_skipped = |replica: &mut SimReplica, _| replica.group.store().state().last_seq.0 >= last;
+        self.expect("a skip is lost", has_skipped).await;
+    }
+
+    /// Waits until `holds` for the leader.
+    async fn expect(&self, otherwise: &str, holds: impl Fn(&mut SimReplica, Now) -> bool) {
+        let holds = || self.world.with_leader(self.stream, &holds) == Some(true);
+        await_check(self.world, || {
+            holds().then_some(()).ok_or_else(|| otherwise.into())
+        })
+        .await;
+    }
+
+    fn publish(&self, replica: &mut SimReplica, now: Now, id: &str) {
+        let subject = format!("s{}.drill", self.stream);
+        let message = Incoming {
+            subject: subject.as_bytes(),
+            reply: None,
+            headers: b"",
+            payload: id.as_bytes(),
+        };
+        replica.group.publish(now, &message, &mut replica.outbox);
+    }
+
+    /// Deletes old messages, but not the first.
+    fn delete_some(&self) {
+        self.world.with_leader(self.stream, |replica, now| {
+            for seq in 2..20 {
+                self.world
+                    .checks()
+                    .messages
+                    .lock()
+                    .record_delete(self.stream, seq);
+                replica.group.propose(Command::Delete { seq, erase: false }, None);
+            }
+            replica.round(now);
+        });
+    }
+
+    async fn force_snapshot(&self) {
+        self.world.stop(self.laggard, true);
+        self.delete_some();
+        sleep(ms(500)).await;
+        let missed = self
+            .world
+            .with_leader(self.stream, |replica, _| replica.group.applied());
+        let purge = |replica: &mut SimReplica, _| {
+            replica.checkpoint();
+            replica.driver.member().force_purge_last_checkpoint();
+            replica.driver.member().status().purged >= missed
+        };
+        self.expect("the log is not purged", purge).await;
+    }
+
+    async fn delete_damaged(&self) {
+        if let Some(replica) = self.replica(self.laggard) {
+            replica.with(|replica, _| replica.checkpoint());
+        }
+        sleep(ms(1_000)).await;
+        self.world.stop(self.laggard, true);
+        self.world.checks().digests.lock().damage(self.laggard);
+        self.world.disk(self.laggard).damage_oldest_segment();
+        self.delete_some();
+        self.world.start(self.laggard).await;
+        sleep(ms(2_000)).await;
+        // Random faults may damage another disk, so this one must be repaired first.
+        crate::healing::scrub(self.world);
+    }
+
+    async fn rescue(&self) {
+        let majority = [self.leader, self.follower];
+        for id in majority {
+            let others = self
+                .world
+                .ids()
+                .into_iter()
+                .filter(|other| !majority.contains(other));
+            self.world.network().isolate(id, others);
+        }
+        self.world.allow_repeats();
+        let given_up = majority.map(|id| (self.stream, id));
+        self.world.checks().copies.lock().abandoned.extend(given_up);
+        sleep(LOST_AFTER + ms(1_000)).await;
+        self.world.server(self.laggard).inspect(|server| server.rescue());
+        sleep(ELECTION_TIME).await;
+        self.world.network().heal();
+    }
+}

@@ -62,6 +62,7 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     }
     if is_full {
         steps.run("cross", || cross::run(workspace, &[cross::MACOS, cross::MUSL]));
+        steps.run("cross --run", || cross::linked::run(workspace));
         steps.run("clippy --alone", || cargo::clippy_alone(workspace));
         steps.run("examples", || examples::run(workspace));
         steps.run("semver", || semver::run(workspace));
@@ -84,7 +85,11 @@ fn with_servers(workspace: &Workspace, suite: &Suite, is_full: bool, steps: &mut
         cluster::test(workspace, &cluster::Arguments::default())
     });
     steps.run("conformance", || {
-        conformance::run(workspace, &conformance::Arguments::default())
+        let arguments = conformance::Arguments {
+            recorded: !is_full,
+            ..conformance::Arguments::default()
+        };
+        conformance::run(workspace, &arguments)
     });
     steps.run("clients", || clients?.run());
     if is_full {

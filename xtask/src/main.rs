@@ -80,7 +80,11 @@ enum Task {
     /// Tarball, Debian package and container folder, below `target/dist`
     Dist(dist::Arguments),
     /// Type-check server, CLI and libraries for macOS and for musl, both on aarch64
-    Cross,
+    Cross {
+        /// Link for aarch64 and for musl instead, and run the first message and the store's tests
+        #[arg(long)]
+        run: bool,
+    },
     /// The tests that need only Rust
     Test,
     /// Lints, the simulation, conformance, cluster scenarios and the manual
@@ -121,7 +125,8 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
         Task::Fuzz(search) => fuzz::run(&workspace, search)?,
         Task::Dist(arguments) => dist::run_all(&workspace, arguments)?,
-        Task::Cross => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
+        Task::Cross { run: true } => cross::linked::run(&workspace)?,
+        Task::Cross { run: false } => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
         Task::Test => return Ok(checks::test(&workspace)),
         Task::Verify { full } => return Ok(checks::verify(&workspace, *full)),
     };

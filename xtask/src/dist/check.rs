@@ -56,14 +56,14 @@ pub(super) fn install_from_git(workspace: &Workspace) -> Result<()> {
 }
 
 /// The commands with which the README stores a message and reads it back.
-struct FirstMessage {
+pub(crate) struct FirstMessage {
     commands: Vec<String>,
     /// The body of the message.
     text: String,
 }
 
 impl FirstMessage {
-    fn read(workspace: &Workspace) -> Result<Self> {
+    pub(crate) fn read(workspace: &Workspace) -> Result<Self> {
         let readme = std::fs::read_to_string(workspace.root.join("README.md"))?;
         Self::parse(&readme).context("README.md has no block with `$ natterjack pub … 'text'`")
     }
@@ -83,7 +83,7 @@ impl FirstMessage {
     }
 
     /// Runs the commands in an empty folder, with only the folder `programs` on the path.
-    fn run(&self, package: &str, programs: &Path) -> Result<()> {
+    pub(crate) fn run(&self, package: &str, programs: &Path) -> Result<()> {
         let mut launcher = Launcher::new(programs.join("natterjack-server"));
         launcher.runs_in_dir = true;
         let server = launcher.start().context(package.to_owned())?;

@@ -14,6 +14,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use rustix::fs::Mode;
 
+pub(crate) use self::check::FirstMessage;
 use crate::child::{command, output, run};
 use crate::outcome::Outcome;
 use crate::report::say;

@@ -3,6 +3,8 @@
 //! Nothing is linked, so the C libraries are not built: their build scripts, which would need a cross compiler, are
 //! replaced with the settings that their Rust code needs.
 
+pub(crate) mod linked;
+
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 

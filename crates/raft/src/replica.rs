@@ -152,7 +152,9 @@ mod tests {
     use natterjack_jetstream::consumer::Names;
     use natterjack_jsapi::GoTime;
     use natterjack_jsapi::stream::StreamConfig;
-    use natterjack_store::{GroupId, OsDisk, Store, StoreOptions, StreamOptions};
+    use natterjack_store::{
+        BatchBuilder, EntryBody, GroupId, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions,
+    };
 
     use super::*;
     use crate::member::Members;
@@ -160,9 +162,14 @@ mod tests {
     const NOW: Now = Now::at(1);
 
     fn follower(store: &Store, id: GroupId) -> (Replica, StreamGroup) {
+        follower_from(store, id, 0)
+    }
+
+    fn follower_from(store: &Store, id: GroupId, first_seq: u64) -> (Replica, StreamGroup) {
         let messages = store.create_stream(id, &StreamOptions::default()).unwrap().1;
         let config = StreamConfig {
             name: "S".into(),
+            first_seq,
             ..StreamConfig::default()
         };
         let mut group = StreamGroup::new(config, GoTime(1), messages, Names::default());
@@ -187,6 +194,51 @@ mod tests {
             assert_eq!(source.digest(), copy.digest());
         }
         store.shutdown();
+    }
+
+    /// A replica without a checkpoint replays the log from the stream's latest configuration.
+    #[test]
+    fn a_later_first_seq_does_not_void_the_log() {
+        for (created, updated) in [(0, 3), (10, 0), (10, 1 << 40), (1, 0)] {
+            let folder = tempfile::tempdir().unwrap();
+            let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
+            let mut replicas =
+                [(1, created), (2, updated)].map(|(id, first)| follower_from(&store, GroupId(id), first));
+            let (leader, group) = &mut replicas[0];
+            leader.apply(
+                group,
+                LogIndex(1),
+                Payload::Blank { term: 1, mine: true },
+                NOW,
+                &mut Silent,
+            );
+            group.propose_first_config();
+            let config = group.take_proposal(NOW).unwrap().body;
+            leader.step_down(group, &mut Silent);
+            let mut batch = BatchBuilder::default();
+            batch.push(&NewRecord {
+                seq: Seq(created.max(1)),
+                ts_ns: 1,
+                subject: b"s",
+                ..NewRecord::default()
+            });
+            let messages = EntryBody::Messages(batch.finish());
+            let digests = replicas.map(|(mut replica, mut group)| {
+                for (at, body) in [(2, &config), (3, &messages)] {
+                    replica.apply(
+                        &mut group,
+                        LogIndex(at),
+                        Payload::Body(body.clone()),
+                        NOW,
+                        &mut Silent,
+                    );
+                }
+                assert_eq!(group.store().state().msgs, 1, "from {created} to {updated}");
+                group.digest()
+            });
+            assert_eq!(digests[0], digests[1], "from {created} to {updated}");
+            store.shutdown();
+        }
     }
 
     #[test]

@@ -325,10 +325,14 @@ async fn fetch<N: Node>(
 ) -> Result<(), String> {
     let ended = "the stream has stopped";
     let state = replica.drive(|_, stream, _| {
-        (
-            snapshot::last_intact_seq(stream.store()),
-            stream.store().state().lost_msgs > 0,
-        )
+        let state = stream.store().state();
+        // The last sequence of an empty replica may only come from a `first_seq` that was set after the first messages.
+        let intact = if state.msgs == 0 {
+            Seq::ZERO
+        } else {
+            snapshot::last_intact_seq(stream.store())
+        };
+        (intact, state.lost_msgs > 0)
     });
     let (intact, is_damaged) = state.await.ok_or(ended)?;
     let have = if replica.has_diverged() { Seq(0) } else { intact };

@@ -85,6 +85,7 @@ impl StreamGroup {
     pub(super) fn apply_entry(&mut self, entry: &Committed, now: Now, fx: &mut dyn Effects) -> Outcome {
         self.applied = entry.index;
         self.stream.applied = entry.index;
+        self.adopt_first_seq(&entry.body);
         if self.is_void(&entry.body) {
             return Outcome::Failed("the entry depends on an earlier one that was rejected".into());
         }

@@ -67,6 +67,8 @@ impl StreamGroup {
         if let Some((applied, mut bytes)) = checkpoint {
             self.applied = applied;
             let _partial = self.decode(&mut bytes, now);
+        } else {
+            self.apply_first_seq();
         }
         self.apply_limits();
         self
@@ -111,7 +113,7 @@ impl StreamGroup {
             self.stream.schedules.set(&subject, seq, at_ns);
         }
         // Checkpoints of earlier versions end here.
-        self.stream.starts_at_one |= take(bytes).is_some_and(|n| n != 0);
+        self.stream.starts_at_one = take(bytes).map_or(self.stream.starts_at_one, |n| n != 0);
         match &mut self.replica {
             Some(replica) => replica.consumers.decode_groups(bytes),
             None => Some(()),

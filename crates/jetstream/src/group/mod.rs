@@ -197,17 +197,22 @@ impl StreamGroup {
     pub fn new(config: StreamConfig, created: GoTime, store: Box<dyn MsgStore>, names: Names) -> Self {
         let mut group = Self::without_limits(config, created, store, names);
         group.apply_limits();
+        group.apply_first_seq();
         group
     }
 
-    /// Applies the configuration's limits and first sequence to the store.
+    /// Applies the configuration's limits to the store.
     fn apply_limits(&mut self) {
-        let stream = &mut self.stream;
-        let limits = Stream::limits(stream.config());
-        let first_seq = stream.config().first_seq;
-        stream
+        let limits = Stream::limits(self.stream.config());
+        self.stream
             .store
             .set_limits(limits, &mut natterjack_store::IgnoreRemoved);
+    }
+
+    /// Applies the configuration's first sequence to a new store. Not after a checkpoint: an update may have changed it.
+    fn apply_first_seq(&mut self) {
+        let stream = &mut self.stream;
+        let first_seq = stream.config().first_seq;
         if first_seq > 1 && stream.store.state().last_seq == Seq::ZERO {
             stream.store.skip_to(Seq(first_seq.saturating_sub(1)), 0);
             stream.reset_overlay();

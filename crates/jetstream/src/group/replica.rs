@@ -15,6 +15,8 @@
 //! An entry may be committed although an earlier one was rejected. Message batches and ordered commands therefore name
 //! the sequence that they follow, and are void on every replica if it is not the stream's last.
 
+use std::cmp::Ordering;
+
 use natterjack_jsapi::GoTime;
 use natterjack_store::{EntryBody, LogIndex, seeded};
 
@@ -126,6 +128,23 @@ impl StreamGroup {
         if self.applied == empty_until {
             let config = Box::new(self.stream.config().clone());
             self.propose_in_order(&Command::Config(config), None);
+        }
+    }
+
+    /// Starts the sequences where the log does, if `body` is the [first configuration](Self::propose_first_config). This
+    /// replica may have started with a later `first_seq`, under which all messages of the log would be void.
+    pub(super) fn adopt_first_seq(&mut self, body: &EntryBody) {
+        if let EntryBody::Command(bytes) = body
+            && let Some(last) = Command::expected_last_seq(bytes)
+            && let Some(Command::Config(config)) = Command::decode(bytes)
+            && self.stream.store.state().msgs == 0
+        {
+            self.stream.starts_at_one = config.first_seq == 1;
+            match self.stream.store.state().last_seq.cmp(&last) {
+                Ordering::Greater => self.stream.store.truncate(last),
+                Ordering::Less => self.stream.store.skip_to(last, 0),
+                Ordering::Equal => {}
+            }
         }
     }
 

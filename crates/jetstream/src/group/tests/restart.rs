@@ -71,3 +71,16 @@ fn messages_beyond_old_limits_survive_a_restart() {
     let world = world.restart(tight);
     assert_eq!(world.group.state().messages, 3);
 }
+
+#[test]
+fn an_updated_first_seq_loses_no_message() {
+    let mut world = World::new(|_| {});
+    let mut config = world.group.stream().config().clone();
+    config.first_seq = 100;
+    world.command(crate::Command::Config(Box::new(config)));
+    world.checkpoint();
+    world.publish_with("s.a", "1", &[]);
+    let world = world.restart(|_| {});
+    let state = world.group.info(world.now).state;
+    assert_eq!((state.messages, state.first_seq, state.last_seq), (1, 1, 1));
+}

@@ -11,6 +11,16 @@ const CONNECT: &str = r#"{"verbose":false,"headers":true}"#;
 /// More round trips than fit in before the server has begun with a request that it has read.
 const PINGS: usize = 20;
 
+/// The next line but for the server's own `PING`, which comes two seconds after the login.
+async fn answer(connection: &mut RawConnection) -> Outcome<String> {
+    loop {
+        let line = connection.line().await?;
+        if line != "PING" {
+            return Ok(line);
+        }
+    }
+}
+
 /// Repeats a request until `other` gets [`PINGS`] answers while the server works on it.
 async fn is_served_during(server: &Server, subject: &str, body: &str) -> Outcome<bool> {
     let mut other = RawConnection::connect(server.address(), CONNECT).await?;
@@ -22,20 +32,20 @@ async fn is_served_during(server: &Server, subject: &str, body: &str) -> Outcome
             body.len()
         );
         asker.send(request.as_bytes()).await?;
-        let first = asker.line().await?;
+        let first = answer(&mut asker).await?;
         if first != "PONG" {
             continue;
         }
         let pings = async {
             for _ in 0..PINGS {
                 other.send(b"PING\r\n").await?;
-                assert_eq!(other.line().await?, "PONG");
+                assert_eq!(answer(&mut other).await?, "PONG");
             }
             Outcome::Ok(())
         };
         tokio::select! {
             biased;
-            reply = asker.line() => drop(reply?),
+            reply = answer(&mut asker) => drop(reply?),
             done = pings => return done.map(|()| true),
         }
         other = RawConnection::connect(server.address(), CONNECT).await?;
@@ -61,7 +71,7 @@ fn clients_are_served_during_a_costly_direct_get() -> Outcome {
         (0..50_000).try_for_each(|n| write!(lines, "PUB s.{n}.x 0\r\n\r\n"))?;
         lines.push_str("SUB ack 1\r\nPUB s.last ack 0\r\n\r\n");
         publisher.send(lines.as_bytes()).await?;
-        assert!(publisher.line().await?.starts_with("MSG ack"));
+        assert!(answer(&mut publisher).await?.starts_with("MSG ack"));
         let filters: Vec<_> = (0..60).map(|n| format!("s.*.{n}")).collect();
         let body = json!({"multi_last": filters}).to_string();
         assert!(is_served_during(&server, "$JS.API.DIRECT.GET.S", &body).await?);

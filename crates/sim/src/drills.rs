@@ -189,7 +189,7 @@ impl<'a> Group<'a> {
             let why = "a message is stored although the one before it was refused";
             return self.world.checks().record(Err(why.into()));
         }
-        // Further than the publishers can get while the check waits.
+        // A sequence that publishers alone cannot reach before the check times out.
         let last = 100_000;
         self.world.with_leader(self.stream, |replica, now| {
             self.publish(replica, now, "before");

@@ -326,7 +326,7 @@ async fn fetch<N: Node>(
     let ended = "the stream has stopped";
     let state = replica.drive(|_, stream, _| {
         let state = stream.store().state();
-        // The last sequence of an empty replica may only come from a `first_seq` that was set after the first messages.
+        // An empty replica copies everything: its last sequence may come from an updated `first_seq`, not from messages.
         let intact = if state.msgs == 0 {
             Seq::ZERO
         } else {

@@ -14,7 +14,7 @@ use crate::member::{Member, ServerId};
 const RENEWAL_AGE: Duration = Duration::from_secs(SUSPENSION.as_secs() * 2 / 5);
 /// How long a follower waits for a leader that answers: enough for an election. Then it serves what it has.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which it looks for a new leader meanwhile.
+/// How often a waiting follower checks whether the leader has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The leader of `term` was `asked_at` that time, and sends the entries after `floor` without delay.

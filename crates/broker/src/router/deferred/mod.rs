@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use natterjack_net::clock;
-use natterjack_subject::sublist::{MatchSet, Sublist, Subscriber};
+use natterjack_subject::sublist::{MatchSet, QueueMatch, Sublist, Subscriber};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -52,6 +52,8 @@ struct LeaderChange {
     retained_subs: Vec<Arc<Sub>>,
     /// Wakes the task that releases the messages.
     elected: Arc<Notify>,
+    /// Whether a publish was deferred, which later ones must not overtake.
+    has_publishes: bool,
 }
 
 impl LeaderChange {
@@ -62,6 +64,11 @@ impl LeaderChange {
         let is_new = |sub: &SubRef| sub.0.since_ns >= self.since_ns;
         (has_reply && now_ns < self.since_ns + PUBLISH_WAIT_NS)
             || (matched.queues.is_empty() && matched.plain.iter().all(is_new))
+            || (self.has_publishes
+                && matched
+                    .plain
+                    .iter()
+                    .any(|sub| is_new(sub) && leaderless::may_be_stream(&sub.0)))
     }
 }
 
@@ -198,6 +205,7 @@ impl Deferrals {
             messages: VecDeque::new(),
             retained_subs: Vec::new(),
             elected: Arc::clone(&elected),
+            has_publishes: false,
         };
         state.changes.insert(name.into(), change);
         self.is_active.store(true, Ordering::Release);
@@ -225,8 +233,27 @@ impl Dispatcher {
         let matched = self.matches(message.subject);
         // Checked after matching, because a change starts before the leader's subscriptions are removed.
         let deferrals = &self.account.deferrals;
-        if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &matched) {
-            return true;
+        if deferrals.is_active() {
+            let deferral = defer(&mut deferrals.state.lock(), message, &matched);
+            match deferral {
+                Deferral::Queued => return true,
+                Deferral::Needless => {}
+                Deferral::Refused { since_ns } => {
+                    let earlier = matched
+                        .plain
+                        .iter()
+                        .filter(|sub| sub.0.since_ns < since_ns || !leaderless::may_be_stream(&sub.0));
+                    let is_served = |queue: &&QueueMatch<SubRef>| {
+                        message.groups.is_none_or(|groups| groups.contains(&queue.name))
+                    };
+                    return self.deliver(
+                        message.subject,
+                        earlier,
+                        matched.queues.iter().filter(is_served),
+                        message,
+                    );
+                }
+            }
         }
         if let Some(reply) = message.reply
             && leaderless::pulled_stream(message.subject).is_some()
@@ -256,27 +283,98 @@ impl Dispatcher {
             stream,
             Vec::new(),
         );
-        defer(&mut state, message, &MatchSet::default())
+        defer(&mut state, message, &MatchSet::default()) == Deferral::Queued
     }
 }
 
-/// Queues `message` if its stream is between two leaders and there is room. Returns whether it did.
-fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) -> bool {
+/// What became of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Deferral {
+    Queued,
+    /// It is routed as usual.
+    Needless,
+    /// There is no room. The stream, which subscribed after this time, must not get it ahead of the queue.
+    Refused {
+        since_ns: u64,
+    },
+}
+
+/// Queues `message` if its stream is between two leaders and there is room.
+fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) -> Deferral {
     let has_room = state.bytes < BYTES_MAX;
-    let Some(change) = state.change_for(message.subject).filter(|_| has_room) else {
-        return false;
+    let Some(change) = state.change_for(message.subject) else {
+        return Deferral::Needless;
     };
-    let now_ns = clock::mono();
-    let wait_ns = if leaderless::consumer_stream(message.subject).is_some() {
-        CONSUMER_WAIT_NS
-    } else if change.should_defer(message.reply.is_some(), matched, now_ns) {
+    let (now_ns, is_publish) = (
+        clock::mono(),
+        leaderless::consumer_stream(message.subject).is_none(),
+    );
+    if is_publish && !change.should_defer(message.reply.is_some(), matched, now_ns) {
+        return Deferral::Needless;
+    }
+    if !has_room {
+        let since_ns = change.since_ns;
+        return if is_publish && change.has_publishes {
+            Deferral::Refused { since_ns }
+        } else {
+            Deferral::Needless
+        };
+    }
+    change.has_publishes |= is_publish;
+    let wait_ns = if is_publish {
         PUBLISH_WAIT_NS
     } else {
-        return false;
+        CONSUMER_WAIT_NS
     };
     let message = OwnedMessage::new(message, now_ns + wait_ns);
     let size = message.size();
     change.messages.push_back(message);
     state.bytes += size;
-    true
+    Deferral::Queued
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_config::Options;
+
+    use super::*;
+    use crate::router::sub::Service;
+
+    struct Leader;
+
+    impl Service for Leader {
+        fn on_message(&self, _: &Routed<'_>, _: &mut Dispatcher) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test]
+    async fn a_publish_without_room_does_not_overtake_the_deferred_ones() {
+        let broker = Broker::new(Options::default(), "test").unwrap();
+        let account = broker.accounts.add(Account::new("A", true));
+        let stream = ReplicatedStream {
+            group: 1,
+            name: "S".into(),
+            subjects: vec!["s".into()],
+        };
+        let deferrals = &account.deferrals;
+        deferrals.begin(
+            &mut deferrals.state.lock(),
+            Dispatcher::new(&broker, &account),
+            Arc::new(stream),
+            Vec::new(),
+        );
+        let body = vec![0; BYTES_MAX];
+        let publish = Routed {
+            subject: b"s",
+            reply: Some(b"inbox"),
+            body: &body,
+            ..Routed::default()
+        };
+        let mut dispatcher = Dispatcher::new(&broker, &account);
+        assert!(dispatcher.route(&publish));
+        // The new leader has subscribed, but the queue is not released yet.
+        account.subscribe(&Sub::service(b"s", Arc::new(Leader)));
+        assert!(!dispatcher.route(&publish));
+    }
 }

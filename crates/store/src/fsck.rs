@@ -14,6 +14,7 @@ use bytes::Bytes;
 use crate::batch::EntryBody;
 use crate::crypto::{Encryption, open_vault_read_only};
 use crate::damage;
+use crate::disk::stored::read_if_found;
 use crate::disk::{Disk, read_file};
 use crate::group::read_group_checkpoint;
 use crate::identity::label::Label;
@@ -123,7 +124,7 @@ pub fn unnamed(
     for name in list_group_dirs(disk.as_ref(), &root.join("streams"))? {
         let id = u32::from_str_radix(&name, 16).map_or(GroupId(0), GroupId);
         let dir = root.join("streams").join(name);
-        let label = Label::read(disk.as_ref(), pool.vault.as_deref(), &dir);
+        let label = Label::read(disk.as_ref(), pool.vault.as_deref(), &dir)?;
         if !is_named(id) && !label.is_some_and(|label| label.is_disowned) {
             let stray = describe(disk.as_ref(), &pool, &dir, id)?;
             found.push((dir, stray.messages));
@@ -150,7 +151,8 @@ pub fn labels(
             pool.vault.as_deref(),
             &dir,
             &quarantined::original_dir(&dir),
-        )?;
+        )
+        .ok()??;
         Some((name, label.text))
     };
     Ok(disk.list(&streams)?.into_iter().filter_map(read).collect())
@@ -286,7 +288,7 @@ fn check_stream(
             continue;
         }
         let [path, index] = segment.paths(dir);
-        let Ok(data) = read_file(disk, &path) else {
+        let Some(data) = read_if_found(disk, &path)?.map(|content| content.bytes) else {
             let live = segment.live() as u64;
             report.lost += live;
             let quarantined_path = damage::quarantine_path(&path);

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crate::batch::{Committed, EntryBody};
 use crate::codec::{Decoder, Encoder};
 use crate::crypto;
-use crate::disk::{Disk, read_file, replace_file};
+use crate::disk::stored::FileCopies;
+use crate::disk::{Disk, replace_file};
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::{AppendError, BodyChecksum, Completion, Pending};
@@ -24,7 +25,7 @@ const GROUP_NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 /// for each damaged copy.
 ///
 /// # Errors
-/// When a copy has a format that this build does not know.
+/// When a copy cannot be read, or has a format that this build does not know.
 pub(crate) fn read_group_checkpoint(
     disk: &dyn Disk,
     vault: Option<&crypto::Vault>,
@@ -32,14 +33,11 @@ pub(crate) fn read_group_checkpoint(
     damaged: &mut dyn FnMut(&Path),
 ) -> io::Result<(Option<(LogIndex, Bytes)>, bool)> {
     let (mut newest, mut plain): (Option<(LogIndex, Bytes)>, bool) = (None, false);
-    for name in GROUP_NAMES {
+    let (files, mut corrupt) = (FileCopies::read(disk, dir, GROUP_NAMES)?, Vec::new());
+    for (name, file) in &files.found {
         let path = dir.join(name);
-        let Ok(file) = read_file(disk, &path) else {
-            continue;
-        };
-        let file = Bytes::from(file);
-        plain |= !crypto::is_encrypted(&file);
-        let decoded = crypto::decode_file(vault, GROUP_MAGIC, &path, &file).and_then(|content| {
+        plain |= !crypto::is_encrypted(file);
+        let decoded = crypto::decode_file(vault, GROUP_MAGIC, &path, file).and_then(|content| {
             let mut fields = Decoder(&content);
             Some((LogIndex(fields.u64()?), Bytes::copy_from_slice(fields.bytes()?)))
         });
@@ -47,11 +45,13 @@ pub(crate) fn read_group_checkpoint(
             Some(found) if newest.as_ref().is_none_or(|n| n.0 < found.0) => newest = Some(found),
             Some(_) => {}
             None => {
-                crypto::reject_unknown_format(GROUP_MAGIC, &path, &file)?;
-                damaged(&path);
+                crypto::reject_unknown_format(GROUP_MAGIC, &path, file)?;
+                corrupt.push(path);
             }
         }
     }
+    files.require_readable(newest.is_some())?;
+    corrupt.iter().for_each(|path| damaged(path));
     Ok((newest, plain))
 }
 
@@ -72,6 +72,17 @@ pub(crate) fn write_group_checkpoint(
     GROUP_NAMES
         .iter()
         .try_for_each(|name| replace_file(disk, &dir.join(name), &file))
+}
+
+/// Removes both copies of a group's checkpoint, durably.
+pub(crate) fn remove_group_checkpoint(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for name in GROUP_NAMES {
+        match disk.remove(&dir.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    disk.sync_dir(dir)
 }
 
 /// The log of one unreplicated group.

@@ -63,7 +63,9 @@ pub use identity::label::{has_only_label, read_plain_label};
 pub use identity::strays::Stray;
 pub use ids::{GroupId, LogIndex, Seq};
 pub use journal::{AppendError, Completion, InlineCommitter, InlineWriter, JournalStats, SyncMode};
-pub use log::{Snapshot, Storage, StreamOptions, accounted};
+pub use log::{Snapshot, Storage, StreamOptions, accounted, is_far_ahead};
+#[doc(hidden)]
+pub use member::DamagedRun;
 pub use member::{LogBody, LogId, LogRecord, MemberLog};
 pub use memory::MemoryUse;
 pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};

@@ -237,6 +237,13 @@ pub struct Message {
 }
 
 impl Message {
+    /// The message as a record of a [`Batch`](crate::Batch).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encoded(&self) -> Bytes {
+        self.record.slice(..self.view().stride().min(self.record.len()))
+    }
+
     /// Reads the message at the start of `record`, if it is complete and intact.
     #[must_use]
     pub fn check(record: Bytes) -> Option<Self> {

@@ -1,6 +1,7 @@
 //! A store: one directory with the journal, streams, and groups without messages. Only one process may open it.
 
 mod options;
+mod status;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -19,14 +20,14 @@ use crate::identity::label::Label;
 use crate::identity::strays::Stray;
 use crate::ids::{GroupId, GroupSet, LogIndex};
 use crate::journal::recover::replay::RecoveredEntry;
-use crate::journal::{Journal, JournalStats, Settings, SyncMode, recover};
+use crate::journal::{Journal, Settings, SyncMode, recover};
 use crate::log::{Opened, Replay, Storage, StreamFiles, StreamLog, StreamOptions};
 use crate::member;
 use crate::member::replicas::Members;
-use crate::memory::{MemoryBudget, MemoryUse};
+use crate::memory::MemoryBudget;
 use crate::segment::lazy::Opener;
 use crate::segment::pool::SegmentContext;
-use crate::stats::{Counters, StoreStats};
+use crate::stats::Counters;
 use crate::traits::MsgStore;
 use crate::worker::Worker;
 
@@ -213,6 +214,7 @@ impl Store {
                 hard_states: recovered.hard_states,
                 damaged: recovered.damaged,
                 has_gap: recovered.has_gap || lacks_journal,
+                gaps: recovered.gaps,
                 lost_lsn,
             }),
             opened: Arc::default(),
@@ -251,7 +253,7 @@ impl Store {
         self.context.damage.report(text);
     }
 
-    pub(crate) fn read_label(&self, id: GroupId) -> Option<Label> {
+    pub(crate) fn read_label(&self, id: GroupId) -> io::Result<Option<Label>> {
         Label::read(self.disk(), self.vault(), &self.stream_dir(id))
     }
 
@@ -351,16 +353,17 @@ impl Store {
             let text = format!("group {id} is a replica in a cluster and cannot be opened standalone");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
-        self.mark_opened(id)?;
-        let journal = Replay {
-            entries: self.recovered.lock().remove(&id).unwrap_or_default(),
-            is_erased: self.erased.contains(&id),
-            may_be_truncated,
-            member: None,
-        };
-        let opened = self.open_log(id, options, options.storage, journal)?;
-        let group = self.new_group(id, opened.checkpoint, opened.entries);
-        Ok((group, Box::new(opened.log)))
+        self.open_once(id, |entries| {
+            let journal = Replay {
+                entries,
+                is_erased: self.erased.contains(&id),
+                may_be_truncated,
+                member: None,
+            };
+            let opened = self.open_log(id, options, options.storage, journal)?;
+            let group = self.new_group(id, opened.checkpoint, opened.entries);
+            Ok((group, Box::new(opened.log) as _))
+        })
     }
 
     pub(crate) fn open_log(
@@ -375,8 +378,9 @@ impl Store {
             dir: dir.clone(),
             accounted_as,
         };
+        let label = self.read_label(id)?;
         let mut opened = StreamLog::open(Arc::clone(&self.context), id, files, options, journal)?;
-        if let Some(mut label) = self.read_label(id) {
+        if let Some(mut label) = label {
             opened.log.restore_label(&label.text);
             let must_encrypt = self.vault().is_some() && Label::is_plain(self.disk(), &dir);
             if label.is_disowned || must_encrypt {
@@ -393,13 +397,23 @@ impl Store {
         self.used.lock().insert(id);
     }
 
-    /// Records that a group is opened. Its journal entries are handed out once.
-    pub(crate) fn mark_opened(&self, id: GroupId) -> io::Result<()> {
-        if self.opened.lock().insert(id) {
-            return Ok(());
+    /// Passes a group's journal entries to `open`. They are handed out once, unless that fails.
+    pub(crate) fn open_once<T>(
+        &self,
+        id: GroupId,
+        open: impl FnOnce(Vec<RecoveredEntry>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if !self.opened.lock().insert(id) {
+            let text =
+                format!("group {id} was opened before: open the store again to have all of its entries");
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
-        let text = format!("group {id} was opened before: open the store again to have all of its entries");
-        Err(io::Error::new(io::ErrorKind::AlreadyExists, text))
+        let entries = self.recovered.lock().get(&id).cloned();
+        let forget =
+            |_: &io::Error| _ = crate::seeded::has("open-unrepeatable") || self.opened.lock().remove(&id);
+        let opened = open(entries.unwrap_or_default()).inspect_err(forget)?;
+        self.recovered.lock().remove(&id);
+        Ok(opened)
     }
 
     /// Opens a group without messages, and creates it if missing. As with [`Store::open_stream`], the entries of
@@ -408,10 +422,9 @@ impl Store {
     /// # Errors
     /// As [`Store::open_stream`].
     pub fn group(&self, id: GroupId) -> io::Result<Log> {
-        self.mark_opened(id)?;
-        let newest = self.open_group(id)?;
-        let entries = self.recovered.lock().remove(&id).unwrap_or_default();
-        Ok(self.new_group(id, newest, entries))
+        self.open_once(id, |entries| {
+            Ok(self.new_group(id, self.open_group(id)?, entries))
+        })
     }
 
     pub(crate) fn group_dir(&self, id: GroupId) -> PathBuf {
@@ -472,73 +485,6 @@ impl Store {
             .collect();
         ids.sort_unstable();
         Ok(ids)
-    }
-
-    /// Health of the store.
-    #[must_use]
-    pub fn health(&self) -> Health {
-        if let Some(why) = self.context.journal.poison() {
-            return Health::Poisoned(why);
-        }
-        if self.context.journal.is_full() {
-            return Health::Full;
-        }
-        let reports = self.context.damage.reports();
-        if reports.is_empty() {
-            Health::Ok
-        } else {
-            Health::Damaged(reports)
-        }
-    }
-
-    /// Returns the damage reports from index `from` on.
-    #[must_use]
-    pub fn damage(&self, from: usize) -> Vec<String> {
-        self.context.damage.reports_from(from)
-    }
-
-    /// Marks the first `count` reports of [`Self::damage`] as repaired, because other servers have supplied the lost
-    /// data. No damaged messages may remain.
-    pub fn mark_repaired(&self, count: usize) {
-        self.context.damage.mark_repaired(count);
-    }
-
-    /// Takes the warnings since the last call: failed operations that are being retried.
-    #[must_use]
-    pub fn take_warnings(&self) -> Vec<String> {
-        let mut warnings = self.context.journal.take_warnings();
-        warnings.extend(self.context.damage.take_warnings());
-        warnings
-    }
-
-    /// Takes the notices of harmless events since the last call.
-    #[must_use]
-    pub fn take_notices(&self) -> Vec<String> {
-        self.context.damage.take_notices()
-    }
-
-    /// Statistics of the journal.
-    #[must_use]
-    pub fn journal_stats(&self) -> JournalStats {
-        self.context.journal.stats()
-    }
-
-    /// Returns how long entries have been waiting for the journal's disk; zero if none are.
-    #[must_use]
-    pub fn writing_for(&self) -> Duration {
-        self.context.journal.writing_for()
-    }
-
-    /// Statistics of background work.
-    #[must_use]
-    pub fn stats(&self) -> StoreStats {
-        self.context.counters.stats()
-    }
-
-    /// Use of [`StoreOptions::memory_bytes_max`].
-    #[must_use]
-    pub fn memory_use(&self) -> MemoryUse {
-        self.context.memory.in_use()
     }
 
     /// Waits until all appended entries are durable and background work has ended.

@@ -251,8 +251,24 @@ pub trait MsgStore: Send + Debug {
     fn is_verified(&self) -> bool {
         true
     }
+    /// Verifies all messages in the background, at most once an hour.
+    #[doc(hidden)]
+    fn verify_soon(&mut self, _now_ns: i64) {}
     /// Sequences of damaged messages, at most `max` of them.
     fn lost(&self, max: usize) -> Vec<Seq>;
+    /// Replaces damaged messages with the intact `copies` that another replica has, in the background. Returns `false` if
+    /// one of them has no place in the store.
+    #[doc(hidden)]
+    fn restore(&mut self, _copies: &[crate::Batch]) -> bool {
+        false
+    }
+
+    /// Whether messages are waiting to be [restored](Self::restore).
+    #[doc(hidden)]
+    fn is_restoring(&self) -> bool {
+        false
+    }
+
     /// The stream's label.
     fn label(&self) -> &Bytes;
     /// Replaces the label; the next checkpoint stores it.

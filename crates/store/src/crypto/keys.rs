@@ -10,7 +10,8 @@ use super::vault::{AEAD_OVERHEAD, KEY_BYTES, Sealer, Vault, derive, random};
 use super::{Cipher, Encryption, Key};
 use crate::codec;
 use crate::damage::Damage;
-use crate::disk::{Disk, read_file, replace_file};
+use crate::disk::stored::FileCopies;
+use crate::disk::{Disk, replace_file};
 
 const MAGIC: [u8; 8] = *b"NJKEYS01";
 /// The two copies.
@@ -66,19 +67,14 @@ fn key_error(kind: io::ErrorKind, text: &str) -> io::Error {
 }
 
 /// Names and raw contents of the copies that exist.
-struct KeyFiles(Vec<(&'static str, Vec<u8>)>);
+struct KeyFiles(Vec<(&'static str, bytes::Bytes)>);
 
 impl KeyFiles {
     fn read(disk: &dyn Disk, root: &Path) -> io::Result<Self> {
-        let mut files = Vec::new();
-        for name in KEY_NAMES {
-            match read_file(disk, &root.join(name)) {
-                Ok(file) => files.push((name, file)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Self(files))
+        let files = FileCopies::read(disk, root, KEY_NAMES)?;
+        let mut copies = files.found.iter().map(|(_, file)| decode(file));
+        files.require_readable(copies.any(|copy| matches!(copy, KeyCopy::Intact(..))))?;
+        Ok(Self(files.found))
     }
 
     fn copies(&self) -> impl Iterator<Item = KeyCopy<'_>> {

@@ -8,6 +8,7 @@ mod platform;
 pub mod sim;
 mod staging;
 mod state;
+pub(crate) mod stored;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::DIRECT_BYTES;
 use super::crash::CrashImage;
 use super::state::{DiskState, Inode, Op, Tree, injected_error, rename_folder};
 use super::{Disk, DiskFile};
@@ -144,6 +145,18 @@ impl SimDisk {
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.0.lock();
         Some(state.current.files[*state.current.names.get(path)?].clone())
+    }
+
+    /// Makes the block of 4096 bytes around `byte` unreadable: reads fail with `EIO`, and a mapping shows zeros. A disk from
+    /// [`Self::crash`] has no such blocks.
+    pub fn spoil_block(&self, path: &Path, byte: usize) {
+        let mut state = self.0.lock();
+        let block = state
+            .current
+            .names
+            .get(path)
+            .map(|inode| (*inode, byte - byte % DIRECT_BYTES));
+        state.bad_blocks.extend(block);
     }
 
     /// Flips a bit of a file without logging an operation. Returns `false` if the file or the byte does not exist.
@@ -327,6 +340,11 @@ impl DiskFile for SimFile {
         let file = &state.current.files[self.1];
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let n = buffer.len().min(file.len() - start);
+        let is_hit =
+            |(inode, at): &(Inode, usize)| *inode == self.1 && *at < start + n && start < at + DIRECT_BYTES;
+        if state.bad_blocks.iter().any(is_hit) {
+            return Err(rustix::io::Errno::IO.into());
+        }
         buffer[..n].copy_from_slice(&file[start..start + n]);
         state.make_stale(self.1, start, &mut buffer[..n]);
         Ok(n)
@@ -406,6 +424,13 @@ impl DiskFile for SimFile {
             .get(..len)
             .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?
             .to_vec();
+        for (_, at) in state.bad_blocks.iter().filter(|(inode, _)| *inode == self.1) {
+            content
+                .iter_mut()
+                .skip(*at)
+                .take(DIRECT_BYTES)
+                .for_each(|byte| *byte = 0);
+        }
         state.make_stale(self.1, 0, &mut content);
         Ok(content.into())
     }

@@ -125,6 +125,8 @@ pub(super) struct DiskState {
     pub(super) errno: Option<i32>,
     /// OS error of opening a file, and of syncing a folder, which opens it.
     pub(super) open_errno: Option<i32>,
+    /// Unreadable blocks, by file and offset.
+    pub(super) bad_blocks: Vec<(Inode, usize)>,
 }
 
 impl DiskState {

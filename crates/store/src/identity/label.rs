@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::codec::{Decoder, Encoder};
 use crate::crypto::{Vault, decode_file, encode_file, is_encrypted};
+use crate::disk::stored::read_if_found;
 use crate::disk::{Disk, read_file, replace_file};
 
 const MAGIC: [u8; 8] = *b"NJLABL01";
@@ -19,7 +20,7 @@ const NAME: &str = "LABEL";
 /// to the folder. `None` if the label is missing, damaged or encrypted.
 #[must_use]
 pub fn read_plain_label(disk: &dyn Disk, folder: &Path) -> Option<Bytes> {
-    Label::read(disk, None, folder).map(|label| label.text)
+    Label::read(disk, None, folder).ok()?.map(|label| label.text)
 }
 
 /// Whether `dir` is known to hold no other file than a label.
@@ -45,7 +46,7 @@ impl Label {
     };
 
     /// Reads the label in `dir`; `None` if it is missing or damaged.
-    pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> Option<Self> {
+    pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> io::Result<Option<Self>> {
         Self::read_as(disk, vault, dir, dir)
     }
 
@@ -55,9 +56,13 @@ impl Label {
         vault: Option<&Vault>,
         dir: &Path,
         original_dir: &Path,
-    ) -> Option<Self> {
-        let file = Bytes::from(read_file(disk, &dir.join(NAME)).ok()?);
-        let content = decode_file(vault, MAGIC, &original_dir.join(NAME), &file)?;
+    ) -> io::Result<Option<Self>> {
+        let file = read_if_found(disk, &dir.join(NAME))?;
+        Ok(file.and_then(|file| Self::decode(vault, &original_dir.join(NAME), &file.bytes.into())))
+    }
+
+    fn decode(vault: Option<&Vault>, path: &Path, file: &Bytes) -> Option<Self> {
+        let content = decode_file(vault, MAGIC, path, file)?;
         let mut fields = Decoder(&content);
         Some(Self {
             is_disowned: fields.u8()? != 0,

@@ -56,7 +56,7 @@ impl Store {
             if known.contains(&id) {
                 continue;
             }
-            let label = self.read_label(id);
+            let label = self.read_label(id)?;
             if label.as_ref().is_some_and(|label| label.is_disowned) {
                 self.remove_stray(id)?;
                 continue;
@@ -80,7 +80,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn label(&self, id: GroupId) -> Option<Bytes> {
-        self.read_label(id).map(|label| label.text)
+        self.read_label(id).ok()?.map(|label| label.text)
     }
 
     /// The last sequence in the checkpoint of a stream that is not open.
@@ -167,11 +167,12 @@ pub(crate) fn describe(
     id: GroupId,
 ) -> io::Result<Stray> {
     let vault = pool.vault.as_deref();
-    let label = Label::read(disk, vault, dir).unwrap_or_default().text;
-    // An unreadable stream is not adopted, but quarantined unchanged.
-    let newest = Checkpoint::read(disk, vault, dir)
-        .ok()
-        .and_then(|copies| copies.newest);
+    let label = Label::read(disk, vault, dir)?.unwrap_or_default().text;
+    let newest = match Checkpoint::read(disk, vault, dir) {
+        // A stream of another version is not adopted, but quarantined unchanged.
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
+        copies => copies?.newest,
+    };
     let messages = match &newest {
         Some(checkpoint) => checkpoint.msgs,
         None => count_segment_messages(disk, pool, dir)?,

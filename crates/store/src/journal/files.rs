@@ -152,6 +152,12 @@ impl Files {
         free.map(|(id, _)| *id).collect()
     }
 
+    /// The number of files up to the last damaged one. What was recovered or fetched for them is safe only in a checkpoint.
+    pub(super) fn count_through_damaged(&self) -> usize {
+        let last = self.full.values().rposition(|contents| contents.damaged);
+        last.map_or(0, |n| n + 1)
+    }
+
     /// Returns the groups that still need any of the `count` oldest files.
     pub(crate) fn pinning(&self, count: usize, released: &HashMap<GroupId, LogIndex>) -> BTreeSet<GroupId> {
         let pins = |(group, highest): (&GroupId, &LogIndex)| {

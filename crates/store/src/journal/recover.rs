@@ -14,6 +14,7 @@
 //! Steps 1 to 3 change nothing, and fsck runs them alone.
 
 pub(crate) mod replay;
+pub(crate) mod salvage;
 pub(super) mod scan;
 
 use std::collections::hash_map::Entry;
@@ -31,14 +32,15 @@ use super::files::{self, Headers, Salt};
 use super::frame::{BODY_AT, Frame, Kind};
 use super::replica::{HardState, hard_state_of};
 use super::witness::{self, Claim};
-use crate::batch::{Batch, EntryBody};
+use crate::batch::EntryBody;
 use crate::codec::unknown_format;
 use crate::crypto::Vault;
+use crate::disk::stored::named;
 use crate::disk::{Disk, is_full};
-use crate::ids::{GroupId, LogIndex, Seq};
-use crate::record::{self, NewRecord, RecordView, flags};
+use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 use replay::RecoveredEntry;
+use salvage::salvage;
 use scan::{Integrity, Scan, ScannedFrame, Suspicion};
 
 /// Name of the journal's folder in the store.
@@ -62,6 +64,9 @@ pub(crate) struct Recovered {
     pub(crate) lossy: bool,
     /// Whether entries of unknown groups are lost.
     pub(crate) has_gap: bool,
+    /// An LSN in each range of frames that this or an earlier recovery found lost, ascending. The range after the last frame
+    /// counts if the journal may have lost its end.
+    pub(crate) gaps: Vec<u64>,
     /// Whether all files are empty. A new journal cannot be told from one whose content is lost.
     pub(crate) is_blank: bool,
     /// `NEWEST` as it was read.
@@ -100,8 +105,12 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     }
     let mut found = std::mem::take(&mut scan.found);
     found.sort_by_key(|f| f.frame.lsn);
-    let synced = found.iter().map(|f| f.frame.synced).max().unwrap_or(0);
     let highest = found.last().map_or(0, |f| f.frame.lsn);
+    let claim = witness::read(disk.as_ref(), &root.join(witness::NAME))?;
+    // No later frame vouches for the last write, but `WITNESS` may.
+    let witnessed = Some(claim.frame).filter(|lsn| claim.holds(&newest) && *lsn <= highest);
+    let vouched = found.iter().map(|f| f.frame.synced).chain(witnessed);
+    let synced = vouched.fold(scan.durable_lsn, u64::max);
     let first = scan.first_lsn.unwrap_or(1);
     let torn = found.split_off(valid_prefix_len(&found, first, synced));
     let mut recovered = Recovered {
@@ -126,6 +135,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
         damage: Vec::new(),
         lossy: false,
         has_gap: false,
+        gaps: Vec::new(),
         unsynced: found
             .iter()
             .filter(|f| f.frame.lsn > synced)
@@ -143,10 +153,11 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     let used = ids.iter().filter(|id| !recovered.unused.contains(*id));
     let mut contents: HashMap<u64, FileContents> = used.map(|id| (*id, contents_of(id))).collect();
     recovered.report_damage(std::mem::take(&mut scan.suspicions), synced, &mut contents);
-    let claim = witness::read(disk.as_ref(), &recovered.start.witness)?;
+
     // Blank files are removed before the journal starts.
     contents.retain(|id, _| !recovered.unused.contains(id));
     recovered.report_losses(found.last().map_or(0, |f| f.file), &ids, &scan, claim);
+    recovered.find_gaps(&found);
     let hard_states = found.iter().filter(|item| item.frame.kind == Kind::HardState);
     for item in hard_states {
         let state = hard_state_of(&item.frame, item.file, Bytes::new());
@@ -197,9 +208,7 @@ fn describe_lost_needed(newest: &newest::Copies, last_file: u64, ids: &[u64]) ->
 
 /// Describes a rollback: the journal ends at LSN `end`, but `WITNESS` recorded a later frame as durable.
 fn describe_lost_end(newest: &newest::Copies, claim: Claim, end: u64) -> Option<String> {
-    // A damaged copy of `NEWEST` may have been the write that voids the claim.
-    let is_valid = newest.both_intact && newest.record.count <= claim.count;
-    (is_valid && end < claim.frame).then(|| {
+    (claim.holds(newest) && end < claim.frame).then(|| {
         format!(
             "journal: it ends with entry {end}, though entry {} was on disk; it was put back to an earlier state, or lost its end",
             claim.frame
@@ -214,7 +223,8 @@ fn describe_lost_end(newest: &newest::Copies, claim: Claim, end: u64) -> Option<
 pub(crate) fn reject_encrypted(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for id in disk.list(dir)?.iter().filter_map(|n| files::id_of(n)) {
         let mut state = vec![0; files::HEADERS_BYTES];
-        let file = disk.open_existing(&dir.join(files::name(id)))?;
+        let path = dir.join(files::name(id));
+        let file = disk.open_existing(&path).map_err(|error| named(&path, &error))?;
         let read = file.read_at(&mut state, 0)?;
         match files::read_headers(id, &state[..read]) {
             Headers::Found(header, _) if matches!(header.salt, Salt::Encrypted(_)) => {
@@ -280,6 +290,9 @@ impl Recovered {
         let loss = describe_lost_newest(&self.newest, last_file, &scan.sizes);
         let loss = loss.or_else(|| describe_lost_end(&self.newest, claim, end));
         let loss = loss.filter(|_| !seeded::has("newest-forgotten"));
+        if loss.is_some() || scan.has_lost_end || end > self.start.last_lsn && self.has_gap {
+            self.gaps.push(u64::MAX);
+        }
         for text in loss
             .into_iter()
             .chain(describe_lost_needed(&self.newest, last_file, ids))
@@ -299,6 +312,18 @@ impl Recovered {
         if self.has_gap || newest.id < last_file {
             (newest.id, newest.bytes) = (last_file, 0);
         }
+    }
+
+    /// Lists where `found` skips LSNs, up to the last loss. Freed files leave such gaps too.
+    fn find_gaps(&mut self, found: &[ScannedFrame]) {
+        let lsns = || found.iter().map(|item| item.frame.lsn);
+        let gaps = lsns()
+            .zip(lsns().skip(1))
+            .filter(|(before, after)| before + 1 < *after);
+        let gaps = gaps.map(|(before, _)| before + 1);
+        self.gaps
+            .extend(gaps.take_while(|lsn| *lsn <= self.start.newest.lost_lsn));
+        self.gaps.sort_unstable();
     }
 
     fn write_newest(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
@@ -339,7 +364,7 @@ impl Recovered {
             (Integrity::Intact, Some(source)) => RecoveredEntry::in_file(item, Arc::clone(source)),
             _ => self
                 .salvaged(integrity, item, &location)
-                .map(|body| RecoveredEntry::from_body(&item.frame, body)),
+                .map(|body| RecoveredEntry::from_body(&item.frame, body, integrity == Integrity::Corrupt)),
         };
         if item.frame.kind == Kind::HardState && item.frame.restarts() {
             // A log that restarted needs nothing from before.
@@ -398,8 +423,19 @@ impl Recovered {
                 if item.frame.kind != Kind::Marker && item.frame.lsn > void_through {
                     self.damaged.insert(group);
                 }
-                (item.frame.kind == Kind::Messages)
-                    .then(|| EntryBody::Messages(salvage(&item.body, item.frame.base_seq, item.frame.count)))
+                match item.frame.kind {
+                    Kind::Messages => Some(EntryBody::Messages(salvage(
+                        &item.body,
+                        item.frame.base_seq,
+                        item.frame.count,
+                    ))),
+                    Kind::Marker => None,
+                    // A replica's log keeps the entry's place, and fetches its content.
+                    _ => self
+                        .hard_states
+                        .contains_key(&group)
+                        .then(|| EntryBody::Command(Bytes::new())),
+                }
             }
         }
     }
@@ -428,49 +464,10 @@ impl Recovered {
     }
 }
 
-/// Returns the intact records of a damaged body, with a placeholder for each lost one.
-fn salvage(body: &[u8], base: Seq, count: u32) -> Batch {
-    let mut out = Vec::with_capacity(body.len());
-    let (mut at, mut next) = (0, base);
-    let end = Seq(base.0.saturating_add(u64::from(count)));
-    while next < end {
-        let found = find_record(body, at, next, end);
-        let until = found.map_or(end, |(_, view)| view.seq());
-        while next < until {
-            let lost = NewRecord {
-                seq: next,
-                flags: flags::SKIP | flags::LOST,
-                ..NewRecord::default()
-            };
-            let _stride = record::encode(&lost, &mut out);
-            next = next.next();
-        }
-        if let Some((offset, view)) = found {
-            out.extend_from_slice(&body[offset..offset + view.stride()]);
-            at = offset + view.stride();
-            next = next.next();
-        }
-    }
-    Batch::from_disk(out.into(), base, count)
-}
-
-/// Finds the next intact record at or after `at` whose sequence is in `next..end`.
-fn find_record(body: &[u8], mut at: usize, next: Seq, end: Seq) -> Option<(usize, RecordView<'_>)> {
-    while at < body.len() {
-        if let Some(view) = RecordView::check(&body[at..])
-            && (next..end).contains(&view.seq())
-            && at + view.stride() <= body.len()
-        {
-            return Some((at, view));
-        }
-        at += record::ALIGN;
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::Seq;
 
     /// Counts the valid frames among `entries`, each given as (file, first LSN of the file, LSN).
     fn count_valid(entries: &[(u64, u64, u64)], synced: u64) -> usize {

@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::files::newest;
 use super::writer::Writer;
 use crate::codec::{Decoder, Encoder, open_envelope, wrap_envelope};
-use crate::disk::{Disk, DiskFile, read_file};
+use crate::disk::stored::read_if_found;
+use crate::disk::{Disk, DiskFile};
 
 /// Name of the file in the store's folder.
 pub(super) const NAME: &str = "WITNESS";
@@ -31,6 +33,11 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    /// Whether no later write of `NEWEST` has voided the claim. A damaged copy may have been that write.
+    pub(super) const fn holds(self, newest: &newest::Copies) -> bool {
+        newest.both_intact && newest.record.count <= self.count
+    }
+
     fn encode(self) -> Vec<u8> {
         let mut out = Encoder::default();
         out.u64(self.count);
@@ -52,11 +59,10 @@ impl Claim {
 /// # Errors
 /// On an I/O error.
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Claim> {
-    match read_file(disk, path) {
-        Ok(file) => Ok(Claim::decode(&file).unwrap_or_default()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Claim::default()),
-        Err(error) => Err(error),
-    }
+    let file = read_if_found(disk, path)?;
+    Ok(file
+        .and_then(|file| Claim::decode(&file.bytes))
+        .unwrap_or_default())
 }
 
 /// Writer of `WITNESS`.

@@ -138,18 +138,26 @@ impl StreamLog {
 
     /// Returns `last` if it is a live message of `subject`; otherwise scans for the subject's oldest message.
     fn check_or_scan_oldest(&self, subject: &[u8], last: Seq) -> Option<Seq> {
-        let is_match = self.read(last).is_ok_and(|m| m.subject() == subject);
-        if is_match {
+        if self.may_have_subject(last, subject) {
             Some(last)
         } else {
             self.scan_oldest(subject)
         }
     }
 
+    /// Whether the live message `seq` has the `subject` under which the index lists it. If it is damaged, the index decides:
+    /// otherwise a newer message would be evicted in its place.
+    fn may_have_subject(&self, seq: Seq, subject: &[u8]) -> bool {
+        match self.read(seq) {
+            Ok(message) => message.subject() == subject,
+            Err(error) => error == crate::LoadError::Lost && self.next_live(seq) == Some(seq),
+        }
+    }
+
     /// The oldest live message of `subject`.
     fn oldest(&mut self, subject: &[u8]) -> Option<Seq> {
         let known = self.subjects.oldest(subject);
-        let is_match = |seq: &Seq| self.read(*seq).is_ok_and(|m| m.subject() == subject);
+        let is_match = |seq: &Seq| self.may_have_subject(*seq, subject);
         known.filter(is_match).or_else(|| self.find_history(subject))
     }
 

@@ -30,7 +30,8 @@ use super::upkeep::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
 use crate::codec::{Decoder, Encoder};
 use crate::crypto::{self, Vault};
-use crate::disk::{Disk, DiskFile, is_full, is_transient, read_file, read_open, replace_file};
+use crate::disk::stored::FileCopies;
+use crate::disk::{Disk, DiskFile, is_full, is_transient, read_open, replace_file};
 use crate::ids::{LogIndex, Seq};
 use crate::journal::Journal;
 use crate::log::Storage;
@@ -217,7 +218,7 @@ impl Checkpoint {
     /// Reads both copies.
     ///
     /// # Errors
-    /// When a copy has a format that this build does not know.
+    /// When a copy cannot be read, or has a format that this build does not know.
     pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> io::Result<Copies> {
         Self::read_as(disk, vault, dir, dir)
     }
@@ -231,15 +232,12 @@ impl Checkpoint {
     ) -> io::Result<Copies> {
         let mut copies = Copies::default();
         let mut intact = 0;
-        for name in NAMES {
+        let files = FileCopies::read(disk, dir, NAMES)?;
+        for (name, file) in &files.found {
             let path = dir.join(name);
-            let Ok(file) = read_file(disk, &path) else {
-                continue;
-            };
-            let file = Bytes::from(file);
-            copies.unencrypted |= !crypto::is_encrypted(&file);
-            let Some(found) = Self::decode(vault, &original_dir.join(name), &file) else {
-                crypto::reject_unknown_format(MAGIC, &path, &file)?;
+            copies.unencrypted |= !crypto::is_encrypted(file);
+            let Some(found) = Self::decode(vault, &original_dir.join(name), file) else {
+                crypto::reject_unknown_format(MAGIC, &path, file)?;
                 copies.damaged.push(path);
                 continue;
             };
@@ -249,6 +247,7 @@ impl Checkpoint {
                 copies.newest = Some(found);
             }
         }
+        files.require_readable(intact > 0)?;
         Ok(copies)
     }
 }

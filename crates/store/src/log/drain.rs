@@ -63,6 +63,10 @@ pub(super) struct Jobs {
     pub(super) unwritten: Arc<AtomicUsize>,
     pub(super) sealing: Vec<(SegmentId, Outcome<io::Result<Sealed>>)>,
     pub(super) rewriting: Option<RewriteJob>,
+    /// Intact copies of damaged messages, until a rewrite has put them in place.
+    pub(super) copies: std::collections::BTreeMap<Seq, Bytes>,
+    /// Whether a replica's totals may be wrong, because damaged messages were restored or removed.
+    pub(super) needs_recount: bool,
     /// Earliest time of the next rewrite after a failed one, nanoseconds.
     pub(super) rewrite_retry_ns: Option<i64>,
     /// Space that the journal must leave free for that retry.

@@ -9,6 +9,13 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// Sequences per page. The stream tracks which pages have messages with their own TTL.
 const PAGE: u64 = 4096;
 
+/// Whether time stamp `ts_ns` is so far after a later reading of the clock that one of the two clocks was wrong.
+#[doc(hidden)]
+#[must_use]
+pub const fn is_far_ahead(ts_ns: i64, later_ns: i64) -> bool {
+    ts_ns.saturating_sub(later_ns) > 10 * SECOND_NS
+}
+
 /// Returns the page that contains `seq`.
 pub(super) const fn page_of(seq: Seq) -> u64 {
     seq.0 / PAGE
@@ -55,8 +62,30 @@ impl StreamLog {
                 self.age_cursor = seq.next();
                 continue;
             }
-            return Some((seq, message.map_or(self.state.first_ts_ns, |m| m.ts_ns())));
+            return Some((seq, self.next_dated(seq).1));
         }
+    }
+
+    /// The first message from the live one `seq` on whose time can be trusted, and that time. Earlier messages are no younger:
+    /// they are damaged, or have the time of a clock that was ahead.
+    fn next_dated(&self, seq: Seq) -> (Seq, i64) {
+        let last_ts = self.state.last_ts_ns;
+        let is_ahead = |seq| self.timestamp(seq).is_some_and(|ts| is_far_ahead(ts, last_ts));
+        let (mut low, mut high) = (seq, self.last().next());
+        while low < high && is_ahead(seq) {
+            let middle = Seq(u64::midpoint(low.0, high.0));
+            match self
+                .next_live(middle)
+                .filter(|live| *live < high && is_ahead(*live))
+            {
+                Some(live) => low = live.next(),
+                None => high = middle,
+            }
+        }
+        let mut later = std::iter::successors(self.next_live(low), |seq| self.next_live(seq.next()));
+        later
+            .find_map(|seq| Some((seq, self.read(seq).ok()?.ts_ns())))
+            .unwrap_or_else(|| (self.last(), last_ts))
     }
 
     pub(super) fn next_due(&mut self) -> Option<i64> {
@@ -82,12 +111,16 @@ impl StreamLog {
         if let Some(age) = self.limits.max_age_ns.and_then(|a| i64::try_from(a).ok()) {
             let oldest = now_ns.saturating_sub(age);
             let mut from = self.oldest_expirable().map(|(seq, _)| seq);
+            let (mut dated, mut dated_ns) = (Seq::ZERO, i64::MIN);
             while let Some(seq) = from.filter(|_| due.len() < max) {
-                let Ok(message) = self.read(seq) else { break };
-                if message.ts_ns() > oldest {
+                let message = self.read(seq).ok();
+                if seq > dated && message.as_ref().is_none_or(|message| message.ts_ns() > oldest) {
+                    (dated, dated_ns) = self.next_dated(seq);
+                }
+                if dated_ns > oldest {
                     break;
                 }
-                if message.ttl_s() != TTL_NEVER {
+                if message.is_none_or(|message| message.ttl_s() != TTL_NEVER) {
                     due.push(Due { seq, ttl: false });
                 }
                 from = self.next_live(seq.next());

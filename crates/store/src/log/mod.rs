@@ -49,6 +49,7 @@ use crate::traits::{Due, Limits, LoadError, MsgStore, PendingCount, Purge, Remov
 use crate::worker::{Wake, Worker};
 pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
 use drain::layout;
+pub use expiry::is_far_ahead;
 pub(crate) use open::salvage::{OrphanSegments, scan_segment_file, segments_in};
 pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
 use read::cache::ReadCache;
@@ -396,8 +397,20 @@ impl MsgStore for StreamLog {
         self.verify.was_done()
     }
 
+    fn verify_soon(&mut self, now_ns: i64) {
+        self.request_verification(now_ns);
+    }
+
     fn lost(&self, max: usize) -> Vec<Seq> {
         self.lost.lock().keys().take(max).copied().collect()
+    }
+
+    fn restore(&mut self, copies: &[crate::Batch]) -> bool {
+        self.stage_copies(copies)
+    }
+
+    fn is_restoring(&self) -> bool {
+        !self.jobs.copies.is_empty() || self.jobs.needs_recount
     }
 
     fn label(&self) -> &Bytes {

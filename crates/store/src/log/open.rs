@@ -20,6 +20,7 @@ use super::read::cache::ReadCache;
 use super::subjects::empty_subject_index;
 use super::upkeep::verify::Verify;
 use super::{SEGMENT_BYTES, SEGMENT_BYTES_MIN, Storage, StreamLog, StreamOptions};
+use crate::disk::stored::named;
 use crate::identity::label::Label;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::UndrainedBytes;
@@ -385,7 +386,7 @@ impl StreamLog {
                 true
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(error),
+            Err(error) => return Err(named(&data_path, &error)),
         };
         if entry.sealed
             && let Some(index) = self.open_index(&index_path, entry)

@@ -76,6 +76,10 @@ impl StreamLog {
 
     fn purge_filtered(&mut self, filter: &Filter, end: Seq, keep: u64, removed: &mut dyn Removed) -> u64 {
         let set = FilterSet::new(vec![filter.clone()]);
+        if keep > 0 && self.has_lost() {
+            // Other replicas may count a message that is damaged here.
+            self.mark_diverged();
+        }
         let mut left = if keep > 0 {
             self.count_pending(&set, Seq(1), false).count
         } else {

@@ -38,7 +38,14 @@ impl StreamLog {
         } else {
             self.remove_from_segment(seq, erase)
         };
-        let Some(details) = details else { return false };
+        let was_lost = self.lost.get_mut().remove(&seq).is_some();
+        let Some(details) = details else {
+            // Deleting the placeholder of a lost message accepts the loss.
+            if was_lost {
+                self.mark_dirty();
+            }
+            return false;
+        };
         if erase {
             self.pins.erase(seq);
             self.read_cache.clear();
@@ -48,15 +55,15 @@ impl StreamLog {
         }
         self.state.msgs = self.state.msgs.saturating_sub(1);
         self.state.bytes = self.state.bytes.saturating_sub(details.accounted);
-        self.lost.get_mut().remove(&seq);
-        if details.subject.is_empty() && !seeded::has("damage-uncounted") {
-            self.is_miscounted = true;
-            if self.member.is_some() {
-                // From now on limits would evict different messages here than on other replicas, so everything from the
-                // first message on must be copied again.
-                self.lost.get_mut().insert(self.state.first_seq.previous(), 0);
+        if (was_lost || details.subject.is_empty()) && !seeded::has("damage-uncounted") {
+            self.is_miscounted |= details.subject.is_empty();
+            self.jobs.needs_recount |= self.member.is_some();
+            // Until the recount, these limits may evict more messages here than on other replicas.
+            if details.subject.is_empty() && self.limits.max_bytes.or(self.limits.max_per_subject).is_some() {
+                self.mark_diverged();
             }
-        } else if !details.subject.is_empty() {
+        }
+        if !details.subject.is_empty() {
             self.remove_from_subject(&details.subject, seq);
             removed.removed(seq, &details.subject);
         }
@@ -149,7 +156,7 @@ impl StreamLog {
 
     /// Schedules a deleted record to be overwritten once a checkpoint records its deletion. Until then a restart may
     /// read it.
-    fn erase(&mut self, n: usize, slot: usize) {
+    pub(super) fn erase(&mut self, n: usize, slot: usize) {
         let segment = &self.segments[n];
         let (Some(at), Some(message)) = (segment.offset(slot), segment.view(slot)) else {
             return;

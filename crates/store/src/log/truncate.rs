@@ -122,7 +122,7 @@ impl StreamLog {
     }
 
     /// Recounts bytes and subjects, because damaged messages were removed.
-    fn recount(&mut self) {
+    pub(super) fn recount(&mut self) {
         let (all, mut from, mut bytes) = (FilterSet::all(), self.state.first_seq, 0_u64);
         while let Some(message) = self.find_next(&all, from) {
             bytes = bytes.saturating_add(self.accounted(message.view()));

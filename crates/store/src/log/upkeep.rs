@@ -2,6 +2,7 @@
 
 pub(super) mod reclaim;
 mod reindex;
+mod restore;
 pub(super) mod rewrite;
 pub(super) mod verify;
 
@@ -39,6 +40,7 @@ impl StreamLog {
         }
         self.maintain_subject_index(now_ns);
         self.check_mapping_faults();
+        self.settle_repairs();
         self.seal_sparse_last();
         self.start_rewrite(now_ns);
         if !self.context.journal.is_out_of_space() {
@@ -63,6 +65,7 @@ impl StreamLog {
                 || self.jobs.checkpoint.is_some()
                 || self.jobs.scrubbing.is_some()
                 || self.jobs.rewriting.is_some()
+                || !self.jobs.copies.is_empty()
                 || self.subjects.is_busy()
                 || self.verify.is_busy(),
         }

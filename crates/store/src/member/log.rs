@@ -1,5 +1,7 @@
 //! State of a replica's raft log, shared by its owner, the journal's writer, and checkpoint jobs.
 
+mod repair;
+
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,8 +14,8 @@ use super::slots::{EntryLocation, EntryMemory, Slots};
 use super::unapplied::Unapplied;
 use super::{LogBody, LogId, LogRecord};
 use crate::batch::EntryBody;
-use crate::ids::{GroupId, LogIndex};
-use crate::journal::frame::Frame;
+use crate::ids::{GroupId, LogIndex, Seq};
+use crate::journal::frame::{Frame, Kind};
 use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::replica::{self, ReplicaFields, ReplicaKind};
 use crate::journal::{AppendError, Completion, Journal, Pending, UndrainedBytes};
@@ -28,10 +30,18 @@ struct State {
     /// Last entry that the owner has asked to purge.
     purge_target: LogIndex,
     unapplied: Unapplied,
+    /// The last entry that was fetched or given up.
+    mended: LogIndex,
+    /// The last message of the checkpoint at start-up.
+    saved_seq: Seq,
 }
 
 /// A replica's log as recovered from the journal.
 #[derive(Debug, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent findings of the recovery"
+)]
 pub(crate) struct RecoveredLog {
     /// Latest hard state, if there is one.
     pub(crate) hard_state: Option<replica::HardState>,
@@ -40,6 +50,12 @@ pub(crate) struct RecoveredLog {
     pub(crate) entries: Vec<RecoveredEntry>,
     /// Whether some of the entries are damaged.
     pub(crate) is_damaged: bool,
+    /// Whether entries or votes may be lost without a trace.
+    pub(crate) may_lack_frames: bool,
+    /// An LSN in each range of frames that may be lost, ascending.
+    pub(crate) gaps: Vec<u64>,
+    /// The last message of the checkpoint.
+    pub(crate) saved_seq: Seq,
     /// Whether segments stand in for the lost checkpoint.
     pub(crate) is_rebuilt: bool,
 }
@@ -49,6 +65,10 @@ pub(crate) struct RecoveredLog {
 pub(crate) struct Log {
     pub(crate) id: GroupId,
     damage: Option<&'static str>,
+    /// Whether the last vote is known to have survived.
+    has_vote: bool,
+    /// Whether the last entry is known to have survived, or at least its position.
+    has_end: bool,
     is_closed: AtomicBool,
     state: Mutex<State>,
 }
@@ -90,24 +110,38 @@ impl Log {
         };
         let mut slots = Slots::new(purged, memory);
         let mut unapplied = Unapplied::new(saved, undrained);
+        let mut live: Vec<(Frame, RecoveredEntry)> = Vec::new();
         for entry in found.entries {
-            let Some(frame) = entry.frame().copied() else {
+            let Some(frame) = entry.frame().copied().filter(|frame| frame.lsn > void_through) else {
                 continue;
             };
-            // In a log that was not replicated, messages refused on a full disk leave gaps.
-            while found.was_unreplicated && frame.index > slots.end() {
-                slots.push(frame.term, LogBody::Own(Bytes::new()));
+            unapplied.on_written(&frame, entry.frame_bytes());
+            slots.last_lsn = frame.lsn;
+            if frame.kind != Kind::HardState {
+                live.truncate(live.partition_point(|(other, _)| other.index < frame.index));
+                live.push((frame, entry));
+            } else if frame.restarts() {
+                live.clear();
             }
-            if frame.lsn > void_through {
-                unapplied.on_written(&frame, entry.frame_bytes());
-                slots.push_recovered(&frame, entry);
+        }
+        let last_lsn = live.last().map_or(0, |(frame, _)| frame.lsn);
+        let has_end = !found.may_lack_frames || found.gaps.last().is_some_and(|gap| *gap < last_lsn);
+        if found.was_unreplicated {
+            for (frame, entry) in live {
+                // Messages refused on a full disk leave gaps.
+                while frame.index > slots.end() {
+                    slots.push(frame.term, LogBody::Own(Bytes::new()));
+                }
+                slots.recover(vec![(frame, entry)], saved, &[]);
             }
+        } else {
+            slots.recover(live, saved, &found.gaps);
         }
         let damage = if found.is_damaged {
             Some("the journal is damaged")
         } else if purged.index > saved {
             Some("its last checkpoint is gone")
-        } else if slots.has_gap {
+        } else if slots.has_gap || slots.first_fault().is_some() {
             Some("the journal lacks entries")
         } else {
             None
@@ -115,6 +149,8 @@ impl Log {
         Self {
             id,
             damage,
+            has_vote: !found.may_lack_frames && !vote.is_empty(),
+            has_end,
             is_closed: AtomicBool::new(false),
             state: Mutex::new(State {
                 vote,
@@ -122,6 +158,8 @@ impl Log {
                 saved,
                 purge_target: LogIndex(0),
                 unapplied,
+                mended: LogIndex(0),
+                saved_seq: found.saved_seq,
             }),
         }
     }
@@ -297,6 +335,11 @@ impl Log {
         state.saved = state.saved.max(applied);
         state.unapplied.on_applied(applied);
         self.purge_saved(journal, state);
+    }
+
+    pub(super) fn forget_checkpoint(&self) {
+        let mut state = self.state.lock();
+        (state.saved, state.purge_target) = Default::default();
     }
 
     fn purge_saved(self: &Arc<Self>, journal: &Journal, mut state: MutexGuard<'_, State>) {

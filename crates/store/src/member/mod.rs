@@ -15,11 +15,12 @@ use std::{fmt, io};
 use bytes::Bytes;
 
 use crate::batch::EntryBody;
-use crate::group::write_group_checkpoint;
+use crate::group::{remove_group_checkpoint, write_group_checkpoint};
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::Completion;
 use crate::store::Context;
 pub(crate) use log::{Log, RecoveredLog};
+pub use slots::DamagedRun;
 pub(crate) use slots::{EntryLocation, EntryMemory, Stored};
 
 /// Position of an entry in a replicated log. Logs with the same entry at a position have the same entries before it.
@@ -114,7 +115,7 @@ impl MemberLog {
     }
 
     /// Describes the loss, if entries or a vote that other members may rely on are lost. The caller must then [start a
-    /// new log](Self::renew).
+    /// new log](Self::renew), or repair this one.
     #[must_use]
     pub fn damage(&self) -> Option<&'static str> {
         self.log.damage()
@@ -211,6 +212,16 @@ impl MemberLog {
                     .damage
                     .warn(format!("group {}: a checkpoint failed: {error}", log.id)),
             }
+        });
+    }
+
+    /// Removes the checkpoint of a group without messages, after everything that was appended is durable.
+    #[doc(hidden)]
+    pub fn remove_checkpoint(&self, done: Box<dyn FnOnce(io::Result<()>) + Send>) {
+        let (context, dir, log) = (Arc::clone(&self.context), self.dir.clone(), Arc::clone(&self.log));
+        let _outcome = self.context.worker.submit(move || {
+            context.journal.flush();
+            done(remove_group_checkpoint(context.disk.as_ref(), &dir).inspect(|()| log.forget_checkpoint()));
         });
     }
 

@@ -22,17 +22,20 @@ pub(crate) struct Members {
     pub(crate) damaged: HashSet<GroupId>,
     /// Whether entries of unknown groups are lost.
     pub(crate) has_gap: bool,
+    /// An LSN in each range of frames that may be lost, ascending.
+    pub(crate) gaps: Vec<u64>,
     /// Highest LSN that a recovery found to be possibly lost. Hard states up to it may be outdated.
     pub(crate) lost_lsn: u64,
 }
 
 impl Members {
-    fn is_damaged(&self, id: GroupId) -> bool {
+    /// Whether frames of the group may be lost without a trace.
+    fn may_lack_frames(&self, id: GroupId) -> bool {
         let is_outdated = self
             .hard_states
             .get(&id)
             .is_some_and(|hard_state| hard_state.lsn <= self.lost_lsn);
-        is_outdated || self.has_gap || self.damaged.contains(&id)
+        is_outdated || self.has_gap
     }
 }
 
@@ -57,20 +60,24 @@ fn on_disk(options: &StreamOptions) -> StreamOptions {
 }
 
 impl Store {
-    /// Takes the recovered journal entries of a replica. With `was_unreplicated`, they may be those of an unreplicated
+    /// Describes the log that a replica's journal `entries` form. With `was_unreplicated`, they may be those of an unreplicated
     /// stream.
-    fn find_member(&self, id: GroupId, was_unreplicated: bool) -> RecoveredLog {
+    fn find_member(&self, id: GroupId, entries: Vec<RecoveredEntry>, was_unreplicated: bool) -> RecoveredLog {
         let hard_state = self.members.hard_states.get(&id).cloned();
-        let entries = self.recovered.lock().remove(&id).unwrap_or_default();
+
         // A hard state is written before a replica's first entry, so it must have been lost. `NEWEST` may not list its
         // file.
         let has_lost_hard_state = !was_unreplicated && hard_state.is_none() && !entries.is_empty();
+        let may_lack_frames = has_lost_hard_state || self.members.may_lack_frames(id);
         RecoveredLog {
             was_unreplicated: was_unreplicated && hard_state.is_none(),
             hard_state,
             is_rebuilt: false,
             entries,
-            is_damaged: has_lost_hard_state || self.members.is_damaged(id),
+            is_damaged: may_lack_frames || self.members.damaged.contains(&id),
+            may_lack_frames,
+            gaps: self.members.gaps.clone(),
+            saved_seq: Seq::ZERO,
         }
     }
 
@@ -136,9 +143,20 @@ impl Store {
         options: &StreamOptions,
         kind: Kind,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
-        self.mark_opened(id)?;
         self.mark_used(id);
-        let mut found = self.find_member(id, kind == Kind::Unreplicated);
+        self.open_once(id, |entries| {
+            let found = self.find_member(id, entries, kind == Kind::Unreplicated);
+            self.open_found(id, options, kind, found)
+        })
+    }
+
+    fn open_found(
+        &self,
+        id: GroupId,
+        options: &StreamOptions,
+        kind: Kind,
+        mut found: RecoveredLog,
+    ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
         let hard_state = found
             .hard_state
             .as_ref()
@@ -167,6 +185,7 @@ impl Store {
             ..Replay::default()
         };
         let mut opened = self.open_log(id, &on_disk(options), options.storage, journal)?;
+        found.saved_seq = opened.log.state().last_seq;
         found.is_rebuilt = rebuild_before.is_some() && opened.checkpoint.is_none();
         let log = self.new_member(id, opened.checkpoint, found);
         opened.log.attach_raft_log(Arc::clone(log.shared()));
@@ -178,10 +197,11 @@ impl Store {
     /// # Errors
     /// As [`Store::open_member_stream`].
     pub fn member_group(&self, id: GroupId) -> io::Result<MemberLog> {
-        self.mark_opened(id)?;
         self.mark_used(id);
-        let checkpoint = self.open_group(id)?;
-        Ok(self.new_member(id, checkpoint, self.find_member(id, false)))
+        self.open_once(id, |entries| {
+            let checkpoint = self.open_group(id)?;
+            Ok(self.new_member(id, checkpoint, self.find_member(id, entries, false)))
+        })
     }
 
     /// Removes a replicated group without messages, after its queued checkpoints have finished.

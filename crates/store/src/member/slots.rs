@@ -1,7 +1,9 @@
 //! In-memory index of a replica's log: the journal location of every entry, and a cache of the newest entries. Writes
 //! nothing.
 
-use std::collections::VecDeque;
+mod faults;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use crate::batch::EntryBody;
 use crate::ids::LogIndex;
 use crate::journal::frame::{Frame, Kind};
 use crate::journal::reader::FrameReader;
-use crate::journal::recover::replay::RecoveredEntry;
+pub use faults::DamagedRun;
 
 /// Maximum bytes of entries that one log caches.
 const CACHE_BYTES_MAX: usize = 4 << 20;
@@ -65,9 +67,10 @@ pub(super) struct Slots {
     bytes: usize,
     memory: EntryMemory,
     /// LSN of the last frame written for the group.
-    last_lsn: u64,
+    pub(super) last_lsn: u64,
     /// Whether recovery found a gap before the last entry.
     pub(super) has_gap: bool,
+    faults: BTreeMap<LogIndex, faults::Fault>,
 }
 
 fn body_of(kind: Kind, body: EntryBody) -> LogBody {
@@ -96,6 +99,7 @@ impl Slots {
             memory,
             last_lsn: 0,
             has_gap: false,
+            faults: BTreeMap::new(),
         }
     }
 
@@ -185,6 +189,9 @@ impl Slots {
     }
 
     pub(super) fn truncate(&mut self, from: LogIndex) {
+        if !self.faults.is_empty() {
+            self.faults.split_off(&from);
+        }
         let position = self.position(from);
         let freed = self.slots.drain(position..).filter_map(|slot| slot.body);
         let freed = freed.map(|body| body.len()).sum();
@@ -201,6 +208,7 @@ impl Slots {
         self.account(0, freed);
         self.cached_from = self.cached_from.saturating_sub(position);
         self.purged = LogId { term, index: upto };
+        self.faults = self.faults.split_off(&upto.next());
     }
 
     pub(super) fn restart(&mut self, at: LogId) {
@@ -230,35 +238,6 @@ impl Slots {
         // Entries are written in order, so none after an unwritten entry has an LSN.
         let first = self.slots.iter().find_map(|slot| slot.lsn);
         first.map_or(self.last_lsn, |lsn| lsn - 1).min(synced)
-    }
-
-    /// Adds a recovered entry, in the order of writing. Replaced entries may be missing.
-    pub(super) fn push_recovered(&mut self, frame: &Frame, entry: RecoveredEntry) {
-        self.last_lsn = frame.lsn;
-        if frame.kind == Kind::HardState {
-            if frame.restarts() {
-                self.truncate(self.first());
-                self.has_gap = false;
-            }
-            return;
-        }
-        self.truncate(frame.index);
-        self.has_gap = frame.index > self.end();
-        if frame.index != self.end() {
-            return;
-        }
-        let (location, body) = match entry.stored() {
-            Stored::EntryLocation(location) => (Some(location), None),
-            Stored::Body(body) => (None, Some(body_of(frame.kind, body))),
-        };
-        self.account(body.as_ref().map_or(0, LogBody::len), 0);
-        self.slots.push_back(Slot {
-            term: frame.term,
-            lsn: Some(frame.lsn),
-            location,
-            body,
-        });
-        self.cached_from = self.slots.len();
     }
 
     /// Whether reading the entry at `index` needs the disk.

@@ -1,6 +1,7 @@
 //! Tests of a replica's log against a simple model, on a simulated disk with power cuts.
 
 mod full_disk;
+mod repair;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,6 +1,7 @@
 //! Jobs that write segments: append records, seal, rewrite without deleted messages, erase. They run on the store's
 //! worker, and the stream's owner installs their results.
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -283,8 +284,9 @@ pub(crate) fn rewrite(
     data: &Data,
     offsets: &[u32],
     deleted: &SlotSet,
+    copies: &BTreeMap<usize, Bytes>,
 ) -> io::Result<Sealed> {
-    let (packed, new_offsets) = pack(data, offsets, deleted);
+    let (packed, new_offsets) = pack(data, offsets, deleted, copies);
     let len = RECORDS_AT + packed.len() as u64;
     let blocks = target.new_data().blocks();
     let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
@@ -354,8 +356,13 @@ fn split(packed: Bytes, offsets: &[u32]) -> Vec<Bytes> {
 }
 
 /// Copies the live records without gaps, and returns their new offsets. Damaged records of known length are kept, so
-/// that nothing disappears.
-pub(crate) fn pack(data: &Data, offsets: &[u32], deleted: &SlotSet) -> (Vec<u8>, Vec<u32>) {
+/// that nothing disappears, unless `copies` has a replacement for their slot.
+pub(crate) fn pack(
+    data: &Data,
+    offsets: &[u32],
+    deleted: &SlotSet,
+    copies: &BTreeMap<usize, Bytes>,
+) -> (Vec<u8>, Vec<u32>) {
     let mut packed = Vec::new();
     let mut new_offsets = vec![HOLE; offsets.len()];
     let mut bounds: Vec<usize> = offsets
@@ -365,12 +372,13 @@ pub(crate) fn pack(data: &Data, offsets: &[u32], deleted: &SlotSet) -> (Vec<u8>,
         .collect();
     bounds.sort_unstable();
     for (slot, offset) in offsets.iter().enumerate() {
-        if *offset == HOLE || deleted.contains(slot) {
+        if deleted.contains(slot) {
             continue;
         }
         let at = *offset as usize;
         // An unreadable record cannot be copied: it stays lost, not deleted.
-        let Some(record) = data.bytes_from(at) else {
+        let stored = || (*offset != HOLE).then(|| data.bytes_from(at))?;
+        let Some(record) = copies.get(&slot).cloned().or_else(stored) else {
             continue;
         };
         let len = RecordView::check(&record)

@@ -323,7 +323,7 @@ mod tests {
             .iter()
             .zip(&copy.chunks)
             .filter(|(a, b)| Arc::ptr_eq(a, b));
-        let capacity = rows.chunks.iter().map(|chunk| chunk.capacity()).sum();
+        let capacity: usize = rows.chunks.iter().map(|chunk| chunk.capacity()).sum();
         assert_eq!(rows.capacity, capacity, "a copied chunk keeps its capacity");
         assert_eq!(kept.count(), 0, "texts moved, so all entries changed");
     }

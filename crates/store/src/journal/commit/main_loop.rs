@@ -255,7 +255,9 @@ impl Writer {
     pub(crate) fn update_pinning(&self) {
         let excess = self.files.full_count().saturating_sub(self.settings.files_max);
         let must_free_oldest = self.shared.full.load(Ordering::Relaxed) || self.files.has_unencrypted();
-        let count = excess.max(usize::from(must_free_oldest));
+        let count = excess
+            .max(usize::from(must_free_oldest))
+            .max(self.files.count_through_damaged());
         *self.shared.pinning.lock() = self.files.pinning(count, &self.released);
     }
 }

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::codec::{Decoder, Encoder, unknown_format};
-use crate::disk::{Disk, DiskFile, ZEROS, read_file};
+use crate::disk::stored::read_if_found;
+use crate::disk::{Disk, DiskFile, ZEROS};
 
 const NAME: &str = "NEWEST";
 const MAGIC: [u8; 8] = *b"NJNEWE01";
@@ -106,10 +107,7 @@ pub(crate) struct Copies {
 /// On an I/O error, and when a later version wrote the file.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Copies> {
     let path = dir.join(NAME);
-    let content = match read_file(disk, &path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Copies::default()),
-        content => content?,
-    };
+    let content = read_if_found(disk, &path)?.unwrap_or_default().bytes;
     let copies = [&content[..], content.get(SECOND_AT..).unwrap_or_default()];
     if let Some(magic) = unknown_magic(copies) {
         return Err(unknown_format(&path, magic));

@@ -18,17 +18,19 @@ use crate::member::{EntryLocation, Stored};
 const READ_ATTEMPTS: usize = 3;
 
 /// A recovered entry and the location of its body.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RecoveredEntry {
     pub(crate) index: LogIndex,
     /// Sequence of its first message; `None` for commands.
     pub(crate) first: Option<Seq>,
     /// Sequence after its last message; `None` for commands.
     pub(crate) end: Option<Seq>,
+    /// Whether some or all of the body is lost.
+    pub(crate) is_corrupt: bool,
     content: Content,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Content {
     /// Readable part of a damaged entry.
     Salvaged(Box<Frame>, EntryBody),
@@ -52,8 +54,11 @@ pub(crate) struct Unreadable;
 
 impl RecoveredEntry {
     /// Creates an entry whose body is in memory.
-    pub(crate) fn from_body(frame: &Frame, body: EntryBody) -> Self {
-        Self::new(frame, Content::Salvaged(Box::new(*frame), body))
+    pub(crate) fn from_body(frame: &Frame, body: EntryBody, is_corrupt: bool) -> Self {
+        Self {
+            is_corrupt,
+            ..Self::new(frame, Content::Salvaged(Box::new(*frame), body))
+        }
     }
 
     /// Creates an entry that is loaded through `reader` later; `None` for a marker or an erased frame.
@@ -75,6 +80,7 @@ impl RecoveredEntry {
             index: frame.index,
             first,
             end: first.map(|first| Seq(first.0.saturating_add(count))),
+            is_corrupt: false,
             content,
         }
     }
@@ -85,6 +91,7 @@ impl RecoveredEntry {
             index,
             first: Some(seqs.start),
             end: Some(seqs.end),
+            is_corrupt: false,
             content: Content::InSegments { orphans, seqs },
         }
     }
@@ -135,7 +142,7 @@ impl RecoveredEntry {
     /// Reads the body of an entry without messages, and keeps the entry.
     pub(crate) fn command(&self) -> Option<Bytes> {
         match &self.content {
-            Content::Salvaged(_, EntryBody::Command(bytes)) => Some(bytes.clone()),
+            Content::Salvaged(_, EntryBody::Command(bytes)) if !self.is_corrupt => Some(bytes.clone()),
             Content::InFile {
                 reader,
                 frame,
@@ -222,7 +229,7 @@ mod tests {
             base_seq: Seq(first),
             ..Frame::marker(1, 0)
         };
-        RecoveredEntry::from_body(&frame, EntryBody::Command(Bytes::new()))
+        RecoveredEntry::from_body(&frame, EntryBody::Command(Bytes::new()), false)
     }
 
     fn missing(entries: &[(u64, u64, u32)]) -> Vec<(usize, u64, u64, u64)> {

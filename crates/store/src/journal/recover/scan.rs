@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use bytes::Bytes;
 
 use crate::codec::unknown_format;
 use crate::crypto::Vault;
-use crate::disk::Disk;
+use crate::disk::stored::{self, Content};
+use crate::disk::{Disk, DiskFile};
 use crate::journal::bitflip::{Polynomial, UNAMBIGUOUS_BYTES_MAX};
 use crate::journal::files::{self, FRAMES_AT, Headers, Salt};
 use crate::journal::frame::{BODY_AT, Frame, Kind, Parsed, Seed, stride};
@@ -78,6 +80,10 @@ pub(crate) struct Scan<'a> {
     pub(crate) first_lsn: Option<u64>,
     /// Highest `prev_lsn` in any file header. The file with that frame may have been freed.
     pub(crate) max_prev_lsn: u64,
+    /// An LSN up to which frames count as durable, although no later frame says so.
+    pub(crate) durable_lsn: u64,
+    /// Whether a bad block follows the last frame of a file.
+    pub(crate) has_lost_end: bool,
     /// Id and last LSN of the previous file.
     previous: Option<(u64, u64)>,
     last_lsn: u64,
@@ -121,8 +127,13 @@ impl<'a> Scan<'a> {
 
     pub(crate) fn file(&mut self, disk: &dyn Disk, dir: &Path, id: u64) -> io::Result<()> {
         let name = files::name(id);
-        let file = disk.open_existing(&dir.join(&name))?;
-        let mut content = crate::disk::read_open(file.as_ref())?;
+        let (
+            file,
+            Content {
+                bytes: mut content,
+                bad_blocks,
+            },
+        ) = read(disk, &dir.join(&name))?;
         let (header, broken) = match files::read_headers(id, &content) {
             Headers::Found(header, broken) => (header, broken),
             Headers::Unused => {
@@ -133,14 +144,7 @@ impl<'a> Scan<'a> {
             Headers::Damaged => {
                 self.previous = None;
                 self.linkable.push(id);
-                let rest = usize::try_from(FRAMES_AT).unwrap_or(usize::MAX);
-                if content.get(rest..).is_some_and(|c| c.iter().any(|b| *b != 0)) {
-                    self.report(
-                        id,
-                        format!("journal {name}: both headers are corrupt; it cannot be read"),
-                        true,
-                    );
-                }
+                self.report_headerless(id, &content);
                 return Ok(());
             }
         };
@@ -151,6 +155,7 @@ impl<'a> Scan<'a> {
         self.report_blank_files(header.prev_lsn);
         let codec = self.codec(id, &header)?;
         let locations = self.frames(id, &header, &codec, &mut content);
+        self.report_bad_blocks(id, &bad_blocks, &locations);
         // Both headers were durable before the first frame.
         if broken && !locations.is_empty() {
             let text = format!("journal {name}: one of two headers is corrupt");
@@ -192,6 +197,39 @@ impl<'a> Scan<'a> {
         }));
         self.release_buffers();
         Ok(())
+    }
+
+    /// Reports file `id`, whose headers are corrupt, unless its `content` has no frames.
+    fn report_headerless(&mut self, id: u64, content: &[u8]) {
+        let rest = usize::try_from(FRAMES_AT).unwrap_or(usize::MAX);
+        if content.get(rest..).is_some_and(|c| c.iter().any(|b| *b != 0)) {
+            let text = format!(
+                "journal {}: both headers are corrupt; it cannot be read",
+                files::name(id)
+            );
+            self.report(id, text, true);
+        }
+    }
+
+    /// Reports the unreadable `blocks` of file `id`, which has the frames at `locations`.
+    fn report_bad_blocks(&mut self, id: u64, blocks: &[Range<usize>], locations: &[FrameLocation]) {
+        let Some(first) = blocks.first() else { return };
+        let frames_at = usize::try_from(FRAMES_AT).unwrap_or(usize::MAX);
+        let end = locations
+            .last()
+            .map_or(frames_at, |last| last.at + stride(last.len));
+        if first.start < end {
+            // Without this, unreadable frames of the last write would be taken for a torn one.
+            self.durable_lsn = self.durable_lsn.max(self.last_lsn);
+        }
+        // Frames may have followed the last one that was found.
+        let hides_end = blocks
+            .iter()
+            .any(|block| block.start < end + BODY_AT && block.end > end);
+        self.has_lost_end |= hides_end;
+        let (name, count, at) = (files::name(id), blocks.len(), first.start);
+        let text = format!("journal {name}: {count} blocks cannot be read, the first at {at}");
+        self.report(id, text, hides_end);
     }
 
     /// Drops the frames of `file` after LSN `last`: their sync failed, and they were rewritten to the next file.
@@ -282,6 +320,22 @@ impl<'a> Scan<'a> {
         }
         locations
     }
+}
+
+/// Opens and reads a journal file. Fails unless one of its headers is readable.
+fn read(disk: &dyn Disk, path: &Path) -> io::Result<(Arc<dyn DiskFile>, Content)> {
+    let file = disk
+        .open_existing(path)
+        .map_err(|error| stored::named(path, &error))?;
+    let content = stored::read_blocks(file.as_ref(), path)?;
+    if content
+        .bad_blocks
+        .get(1)
+        .is_some_and(|second| second.start < files::HEADERS_BYTES)
+    {
+        return Err(stored::unreadable(path));
+    }
+    Ok((file, content))
 }
 
 /// Reads the frame at the start of `bytes`, which is at offset `at` of the file, and corrects single flipped bits.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::batch::Batch;
 use crate::disk::Disk;
+use crate::disk::stored::named;
 use crate::ids::{LogIndex, Seq};
 use crate::journal::recover::replay::{Gap, RecoveredEntry, gaps};
 use crate::log::StreamLog;
@@ -120,7 +121,7 @@ pub(crate) fn scan_segment_file(
 ) -> io::Result<Segment> {
     let mut segment = Segment::new(id);
     let [path, _] = segment.paths(dir);
-    let file = disk.open_existing(&path)?;
+    let file = disk.open_existing(&path).map_err(|error| named(&path, &error))?;
     let content = pool.content(&path, file.as_ref(), usize::try_from(file.len()?).unwrap_or(0))?;
     segment.data = Data::open(pool, &path, id, content)?;
     segment.source = linked::describe(&path, &segment.data);

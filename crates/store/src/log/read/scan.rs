@@ -246,7 +246,7 @@ impl StreamLog {
         None
     }
 
-    pub(super) fn has_lost(&self) -> bool {
+    pub(crate) fn has_lost(&self) -> bool {
         !self.lost.lock().is_empty()
     }
 

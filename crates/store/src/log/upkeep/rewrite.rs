@@ -1,5 +1,5 @@
 //! Compaction: rewrites sealed segments without their deleted messages, one at a time. The same job merges small
-//! compressed blocks, and encrypts segments from before the store had a key.
+//! compressed blocks, encrypts segments from before the store had a key, and [restores](super::restore) damaged messages.
 //!
 //! 1. The owner picks a segment, and passes its data and a copy of its deleted set to the worker.
 //! 2. The worker writes the live records to a file of the next generation, syncs it, and writes its index. Every
@@ -43,6 +43,8 @@ pub(crate) struct RewriteJob {
     new: SegmentId,
     /// Free space that the job needs, bytes.
     space: u64,
+    /// The slots of the damaged messages that it replaces.
+    restored: Vec<usize>,
     outcome: Outcome<io::Result<Sealed>>,
 }
 
@@ -98,7 +100,7 @@ impl StreamLog {
             s.sealed
                 && s.live() > 0
                 && s.end() <= self.tail_base
-                && (sparse || !only_sparse && (must_encrypt && !s.data.is_encrypted() || is_fragmented()))
+                && (sparse || self.has_copies(s) || !only_sparse && (must_encrypt && !s.data.is_encrypted() || is_fragmented()))
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
                 // An interrupted rewrite may have left a file of that name, and the next checkpoint would then remove
                 // the new file.
@@ -116,6 +118,8 @@ impl StreamLog {
             })
             .collect();
         let (data, deleted) = (segment.data.clone(), segment.deleted.clone());
+        let copies = self.copies_for(segment);
+        let restored = copies.keys().copied().collect();
         let old = segment.id();
         let new = rewritten(old);
         let target = self.target(new);
@@ -129,7 +133,7 @@ impl StreamLog {
             } else if target.lacks_space(space) {
                 Err(io::ErrorKind::StorageFull.into())
             } else {
-                write::rewrite(&target, &data, &offsets, &deleted).inspect_err(|_| {
+                write::rewrite(&target, &data, &offsets, &deleted, &copies).inspect_err(|_| {
                     // The partial file may have filled the disk. If this fails, it is removed at the next open.
                     let _ignored = target.disk.remove(&target.data_path());
                 })
@@ -139,6 +143,7 @@ impl StreamLog {
             old,
             new,
             space,
+            restored,
             outcome,
         });
     }
@@ -168,9 +173,10 @@ impl StreamLog {
             }
         };
         let dir = self.dir.clone();
-        let Some(segment) = self.segments.iter_mut().find(|s| s.id() == job.old) else {
+        let Some(n) = self.segments.iter().position(|s| s.id() == job.old) else {
             return;
         };
+        let segment = &mut self.segments[n];
         if self.storage == Storage::File {
             self.jobs.garbage.extend(segment.paths(&dir));
         }
@@ -200,6 +206,7 @@ impl StreamLog {
             .filter_map(|n| segment.view(n).map(|m| m.view().stride() as u64))
             .sum();
         self.bytes_since_checkpoint += segment.live_bytes;
+        self.finish_restore(n, &job.restored);
         self.mark_dirty();
         self.drop_empty_segments();
     }
@@ -212,7 +219,7 @@ fn rewrite_memory(
     deleted: &crate::segment::deleted::SlotSet,
     base: Seq,
 ) -> io::Result<Sealed> {
-    let (packed, new_offsets) = write::pack(data, offsets, deleted);
+    let (packed, new_offsets) = write::pack(data, offsets, deleted, &std::collections::BTreeMap::new());
     let mut bytes = vec![0; usize::try_from(RECORDS_AT).unwrap_or(0)];
     bytes.extend_from_slice(&packed);
     let len = bytes.len() as u64;

@@ -11,6 +11,9 @@ use crate::segment::data::Data;
 use crate::segment::{Offsets, Segment, SegmentId};
 use crate::worker::Outcome;
 
+/// Minimum time between verifications that are asked for. A peer keeps asking while it lacks a message.
+const REQUEST_INTERVAL_NS: i64 = 3600 * 1_000_000_000;
+
 /// Result of verifying a segment: its damaged slots.
 type VerifyOutcome = Outcome<io::Result<Vec<usize>>>;
 
@@ -25,6 +28,8 @@ pub(crate) struct Verify {
     found_damage: bool,
     /// When the last complete verification ended, wall clock nanoseconds; 0 if never.
     done_ns: i64,
+    /// When the last verification began that was [asked for](StreamLog::request_verification).
+    requested_ns: Option<i64>,
 }
 
 impl Verify {
@@ -54,6 +59,18 @@ impl Verify {
 }
 
 impl StreamLog {
+    /// Begins a verification ahead of its time, unless one is running or was asked for recently.
+    pub(crate) fn request_verification(&mut self, now_ns: i64) {
+        let is_recent = |at| (0..REQUEST_INTERVAL_NS).contains(&now_ns.saturating_sub(at));
+        if self.storage == Storage::File
+            && !self.verify.is_busy()
+            && !self.verify.requested_ns.is_some_and(is_recent)
+        {
+            self.verify.requested_ns = Some(now_ns);
+            self.verify.remaining = Some((Seq(1), self.last()));
+        }
+    }
+
     /// Collects the worker's result for one segment, and submits the next.
     pub(super) fn verify_some(&mut self, now_ns: i64) {
         if self.storage == Storage::Memory {

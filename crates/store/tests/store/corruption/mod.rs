@@ -6,4 +6,6 @@ mod fsck;
 mod missing;
 mod newest;
 mod reindex;
+mod restore;
 mod rollback;
+mod unreadable;

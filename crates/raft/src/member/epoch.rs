@@ -36,6 +36,7 @@ pub(super) struct EpochFence {
     /// A later epoch that is known to include this member's committed entries.
     accepted: AtomicU64,
     is_superseded: AtomicBool,
+    has_diverged: AtomicBool,
 }
 
 impl EpochFence {
@@ -85,11 +86,34 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.fence.is_superseded.load(Ordering::Relaxed)
     }
 
+    /// Whether the group has continued without entries that this member has applied. That takes peers which acknowledged them
+    /// before a sync, and lost power.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.fence.has_diverged.load(Ordering::Relaxed)
+    }
+
+    /// Fails if the leader's log has one of `entries` in place of an entry that is committed here. openraft would take it for
+    /// that entry.
+    pub(super) fn check_history(&self, mut entries: impl Iterator<Item = Position>) -> io::Result<()> {
+        let Some(committed) = self.reporter.last_committed_entry() else {
+            return Ok(());
+        };
+        let replaces = |at: Position| at.term > committed.term && at.index <= committed.index;
+        if !entries.any(replaces) || !(self.is_managed)() || seeded::has("divergence-ignored") {
+            return Ok(());
+        }
+        self.fence.has_diverged.store(true, Ordering::Relaxed);
+        self.fence.is_superseded.store(true, Ordering::Relaxed);
+        Err(io::Error::other("the member has committed other entries"))
+    }
+
     /// Makes this member the only voter from its next start on. It must be stopped, and its log must end with `last`.
     ///
     /// # Errors
     /// When the log ends elsewhere, `epoch` is not later than the member's, or the log cannot be written.
     pub async fn promote(&self, last: Position, epoch: u64) -> io::Result<()> {
+        self.recovery.finish_repair(self.applied_state().at).await;
         if self.last() != Some(last) || epoch <= self.epoch() {
             return Err(io::Error::other("the log has changed"));
         }

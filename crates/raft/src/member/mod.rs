@@ -97,7 +97,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     /// Index of the last purged entry, shared with the log and the replication connections.
     purged: Arc<AtomicU64>,
     lazy_replication: Arc<LazyReplication>,
-    needs_snapshot: Mutex<Option<NeedsSnapshot>>,
+
     /// The term of a leadership transfer that its target did not complete.
     failed_transfer_term: AtomicU64,
     recovery: Arc<Recovery<Rt>>,
@@ -114,6 +114,8 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     read_grant: Mutex<Option<replication::read_grant::ReadGrant>>,
     has_restarted: bool,
     fence: epoch::EpochFence,
+    /// Whether the owner replaces a superseded member.
+    is_managed: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
@@ -158,6 +160,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     ) -> io::Result<Self> {
         let Start { me, mark, servers } = start;
         require_writable(storage.as_ref())?;
+        storage.journal().inspect(|log| log.reveal(mark.at));
         align(storage.as_ref(), mark.at)?;
         let fence = epoch::EpochFence::open(me, storage.as_ref());
         let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
@@ -197,7 +200,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             Arc::clone(&reporter),
             storage,
             call,
-            is_managed,
+            is_managed.clone(),
         );
         let voter = Voter::new(&recovery, voting, tail);
         Ok(Self {
@@ -206,6 +209,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             recovering_peers,
             has_restarted,
             fence,
+            is_managed: Box::new(is_managed),
             voter,
             proposer: Proposer::new(raft.clone(), Arc::clone(&reporter)),
             raft,
@@ -215,7 +219,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             min_matched,
             purged,
             lazy_replication,
-            needs_snapshot: Mutex::default(),
+
             failed_transfer_term: AtomicU64::new(0),
             has_leader_contact: AtomicBool::new(false),
             has_waiting_reads: AtomicBool::new(false),
@@ -298,7 +302,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 send(&self.raft, self.raft.trigger().heartbeat());
             }
             ElectionAction::Elect { .. }
-                if !self.recovery.may_vote_for(self.recovery.storage.extent().last) => {}
+                if self.has_damaged_log() || !self.recovery.may_vote_for(self.last()) => {}
             ElectionAction::Elect { pre } => self.voter.campaign(self.status().members, pre),
             ElectionAction::StepDown => self.reporter.step_down(),
             ElectionAction::LeadAgain { term } => self.proposer.propose(Proposal {
@@ -360,7 +364,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     #[doc(hidden)]
     #[must_use]
     pub fn last(&self) -> Option<Position> {
-        self.recovery.storage.extent().last
+        self.recovery.last()
     }
 
     /// The first commit index that this member received from a leader.
@@ -373,7 +377,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Returns [`Status::lacks`] without building a whole status, which is cheaper when polling many groups.
     #[must_use]
     pub fn needs_snapshot(&self) -> Option<NeedsSnapshot> {
-        *self.needs_snapshot.lock()
+        *self.recovery.needs_snapshot.lock()
     }
 
     /// Returns [`Status::doubts`] without building a whole status.
@@ -414,7 +418,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             members,
             matched: matched.map(|(id, at)| (*id, at.map(index))).collect(),
             failure: metrics.running_state.as_ref().err().map(ToString::to_string),
-            lacks: *self.needs_snapshot.lock(),
+            lacks: *self.recovery.needs_snapshot.lock(),
             doubts: self.recovery.is_recovering(),
         }
     }

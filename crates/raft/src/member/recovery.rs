@@ -15,8 +15,12 @@
 //! members, since that one has every surviving committed entry. It asks the members itself, and initializes the group
 //! again if all their logs are empty. With `Transport::is_recovery_managed` its owner finds the longest log instead.
 //!
+//! A member that knows which entries it has lost [fetches them](log_repair), and may vote for any log that is as long as its own.
+//!
 //! The recovering flag is stored with the vote. The write that clears it becomes durable after all earlier appends, so
 //! a crash during recovery leaves the member recovering.
+
+pub(super) mod log_repair;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +41,7 @@ use super::machine::Machine;
 use super::replication::wire::{Call, LogEnd, Reply, Request, Response};
 use super::reporter::Reporter;
 use super::types::MemberTypes;
-use super::{Channel, Transport};
+use super::{Channel, NeedsSnapshot, Transport};
 
 /// Interval between checks whether recovery has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,6 +60,8 @@ struct State {
     longest: Option<Option<Position>>,
     /// The last server that requested a vote. A member that knows no membership discovers its peers through it.
     candidate: Option<ServerId>,
+    /// Whether a leader may overwrite the hidden entries of a damaged log.
+    follows: bool,
 }
 
 /// The recovery state of a member, and the handles that recovery needs.
@@ -67,6 +73,7 @@ pub(super) struct Recovery<Rt: AsyncRuntime> {
     pub(super) call: Caller,
     /// The servers to ask if the log has no membership.
     pub(super) servers: BTreeSet<ServerId>,
+    pub(super) needs_snapshot: Mutex<Option<NeedsSnapshot>>,
     state: Mutex<State>,
 }
 
@@ -92,6 +99,7 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
             storage,
             call,
             servers,
+            needs_snapshot: Mutex::default(),
             state: Mutex::new(state),
         });
         if is_recovering {
@@ -109,7 +117,10 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
         let state = self.state.lock();
         seeded::has("doubts-ignored")
             || !state.is_recovering
-            || state.longest.is_some_and(|longest| last >= longest)
+            || state
+                .longest
+                .is_some_and(|longest| last >= longest.max(self.last()))
+            || self.storage.journal().is_some_and(|log| log.is_covered_by(last))
     }
 
     pub(super) fn set_longest(&self, longest: Option<Position>) {
@@ -129,6 +140,15 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
     }
 
     async fn run(self: Arc<Self>, is_managed: impl Fn() -> bool) {
+        self.repair_log().await;
+        if self
+            .storage
+            .journal()
+            .is_some_and(super::JournalLog::has_hidden_entries)
+        {
+            // The successor continues, with the whole log.
+            return;
+        }
         while self.is_recovering() && !self.reporter.is_stopped() {
             let is_managed = is_managed();
             if self.is_complete(is_managed).await {
@@ -139,18 +159,29 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
         }
     }
 
+    fn members(&self) -> Members {
+        Members::from_raft(
+            self.raft
+                .metrics()
+                .borrow_watched()
+                .membership_config
+                .membership(),
+        )
+    }
+
     /// Runs one round of recovery. Returns whether the member has everything that its peers rely on.
     async fn is_complete(&self, is_managed: bool) -> bool {
         if self.reporter.leader_term().is_some() {
             // It could be elected only after the logs of all members were compared.
             return true;
         }
-        let (leader, applied, members) = {
+        let members = self.members();
+        let (leader, applied) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let members = Members::from_raft(metrics.membership_config.membership());
+
             let applied = metrics.last_applied.map(|id| Position::from_raft(id).index);
-            (metrics.current_leader, applied, members)
+            (metrics.current_leader, applied)
         };
         let target_index = self.state.lock().target_index;
         if let Some(target_index) = target_index {

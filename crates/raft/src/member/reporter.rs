@@ -255,9 +255,13 @@ impl Reporter {
 
     /// Last entry that was reported as committed, or applied before the member started.
     pub(super) fn last_committed(&self) -> Option<LogIndex> {
+        self.last_committed_entry().map(|at| at.index)
+    }
+
+    pub(super) fn last_committed_entry(&self) -> Option<Position> {
         let state = self.state.lock();
         let last = state.unapplied.back().map(|entry| entry.at);
-        last.or(state.applied_state.at).map(|at| at.index)
+        last.or(state.applied_state.at)
     }
 
     /// Last entry that the driver has applied, or 0.

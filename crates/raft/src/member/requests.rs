@@ -8,6 +8,7 @@ use natterjack_store::LogIndex;
 use openraft::AsyncRuntime;
 use prost::Message as _;
 
+use super::recovery::log_repair;
 use super::replication::wire::{Append, Call, LogEnd, Reply, Response};
 use super::{ElectionAction, Member, NeedsSnapshot, Position, ServerId, Vote};
 
@@ -17,7 +18,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// # Errors
     /// When the request is malformed or from another epoch, or this member has stopped.
     pub async fn answer(&self, request: Bytes) -> io::Result<Bytes> {
-        self.handle(Call::from_request(request)?).await
+        self.handle(Call::from_request(request.clone())?, request).await
     }
 
     /// Like [`Self::answer`], for a transport that has authenticated its `caller`.
@@ -25,21 +26,24 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// # Errors
     /// As [`Self::answer`], and when the request names another server as its sender.
     pub async fn answer_from(&self, caller: ServerId, request: Bytes) -> io::Result<Bytes> {
-        let call = Call::from_request(request)?;
+        let call = Call::from_request(request.clone())?;
         if call.sender().is_some_and(|(sender, _)| sender != caller) {
             let text = "the request is made in the name of another server";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
-        self.handle(call).await
+        self.handle(call, request).await
     }
 
-    async fn handle(&self, call: Call) -> io::Result<Bytes> {
+    async fn handle(&self, call: Call, request: Bytes) -> io::Result<Bytes> {
         let to_io_error = |error: &dyn fmt::Display| io::Error::other(error.to_string());
         self.check_epoch(&call)?;
         let sender = call.sender().map(|(server, _)| server);
         let has_waiting_reads = self.take_waiting_reads(&call);
         // Rare calls are boxed, so that the future of an append stays small.
         let reply = match call {
+            Call::Append(_) | Call::SnapshotRequired(_) if !self.recovery.accepts_entries(sender) => {
+                return Err(io::Error::other("the member is repairing its log"));
+            }
             Call::Append(append) => self.on_append(append, has_waiting_reads).await?,
             Call::RequestVote(vote_request) if !self.recovery.may_vote_for(vote_request.last()) => {
                 self.recovery.record_candidate(sender);
@@ -51,8 +55,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                     self.lazy_replication.suspend(self.voter.voting.now());
                     self.act(ElectionAction::Beat);
                 }
-                let last = self.recovery.storage.extent().last;
-                let mut log_end = LogEnd::new(self.reporter.leader_term().is_some(), last);
+                let mut log_end = LogEnd::new(self.reporter.leader_term().is_some(), self.last());
+                log_end.supply = self
+                    .recovery
+                    .storage
+                    .journal()
+                    .and_then(|log| log_repair::supply(log, request));
                 log_end.servers.extend(self.status().members.all());
                 Reply::LogEnd(log_end)
             }
@@ -66,6 +74,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 // A new replica may be asked to lead as soon as it has the leader's whole log. That also completes its
                 // recovery.
                 if *request.to_node_id() == self.me
+                    && !self.has_damaged_log()
                     && self.last().is_some()
                     && request.last_log_id().copied().map(Position::from_raft) == self.last()
                 {
@@ -97,10 +106,18 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.min_matched.store(append.min_matched, Ordering::Relaxed);
         if !append.is_empty() {
             // The leader still has the next entries, so no snapshot is needed.
-            *self.needs_snapshot.lock() = None;
+            *self.recovery.needs_snapshot.lock() = None;
         }
         let committed = append.committed;
         let request = append.into_raft::<Rt>()?;
+        let ids = request.entries.iter().map(|entry| entry.log_id);
+        self.check_history(
+            request
+                .prev_log_id
+                .into_iter()
+                .chain(ids)
+                .map(Position::from_raft),
+        )?;
         let commit = request.leader_commit.map_or(0, |id| id.index.saturating_add(1));
         self.leader_commit
             .fetch_max(commit.max(committed), Ordering::Relaxed);
@@ -125,7 +142,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             .at
             .is_some_and(|own| own.index >= at);
         let leader = vote.server;
-        *self.needs_snapshot.lock() = (!is_applied).then_some(NeedsSnapshot { leader, at });
+        *self.recovery.needs_snapshot.lock() = (!is_applied).then_some(NeedsSnapshot { leader, at });
         Reply::HasSnapshot(is_applied)
     }
 }

@@ -4,9 +4,9 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use natterjack_store::{AppendError, Completion, LogBody, LogId, LogIndex, LogRecord, MemberLog};
+use natterjack_store::{AppendError, Completion, LogBody, LogId, LogIndex, LogRecord, MemberLog, seeded};
 use parking_lot::Mutex;
 
 use super::applied_state::AppliedState;
@@ -29,6 +29,14 @@ pub struct JournalLog {
     stored: Mutex<StoredVote>,
     /// Size of the entries that are not synced yet, in bytes.
     unsynced: Arc<AtomicUsize>,
+    /// The last entry that the member is shown, while later ones are damaged or were repaired after it started.
+    shown: Mutex<Option<LogId>>,
+    /// The end of a damaged log, if the damage has cost no vote and no knowledge of entries. The member may then vote for any
+    /// log that reaches it.
+    promised: Option<Position>,
+    /// Whether entries were removed since the log was opened, or may have been lost before.
+    is_cut: AtomicBool,
+    has_lost_entries: AtomicBool,
 }
 
 const fn id(at: Position) -> LogId {
@@ -49,7 +57,7 @@ fn completion(done: Done) -> Completion {
     Box::new(move |outcome: Result<(), AppendError>| done(outcome.map_err(io::Error::other)))
 }
 
-fn to_store(record: Record) -> LogRecord {
+pub(in crate::member) fn to_store(record: Record) -> LogRecord {
     let body = match record.body {
         Body::Entry(entry) => LogBody::Entry(entry),
         other @ (Body::Blank | Body::Members(_)) => LogBody::Own(wire::encode_body(&other).into()),
@@ -60,7 +68,7 @@ fn to_store(record: Record) -> LogRecord {
     }
 }
 
-fn from_store(record: LogRecord) -> io::Result<Record> {
+pub(in crate::member) fn from_store(record: LogRecord) -> io::Result<Record> {
     let body = match record.body {
         LogBody::Entry(entry) => Body::Entry(entry),
         LogBody::Own(bytes) => wire::decode_body(bytes)?,
@@ -71,9 +79,19 @@ fn from_store(record: LogRecord) -> io::Result<Record> {
     })
 }
 
+/// Raises `vote` to the term of the `last` entry. If a later vote was lost, a deposed leader could overwrite that entry.
+fn reach_term(vote: Option<Vote>, last: Option<LogId>) -> Option<Vote> {
+    let last = last.filter(|last| last.term > vote.map_or(0, |vote| vote.term).max(1));
+    last.map(|last| Vote {
+        term: last.term,
+        server: 0,
+        committed: false,
+    })
+    .or(vote)
+}
+
 impl JournalLog {
-    /// Opens the member's log. A damaged log is reset, and the member does not vote until it has recovered the lost
-    /// entries from its peers.
+    /// Opens the member's log. A damaged log keeps its intact entries, and the member fetches the others from its peers.
     ///
     /// # Errors
     /// When the stored vote cannot be read.
@@ -81,8 +99,8 @@ impl JournalLog {
         Self::open_as(log, false)
     }
 
-    /// Like [`Self::open`], but if `is_sole` says that the group has no other member, the readable part of a damaged
-    /// log is kept.
+    /// Like [`Self::open`], but if `is_sole` says that the group has no other member, the damaged entries are given
+    /// up at once.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -91,10 +109,23 @@ impl JournalLog {
             .vote()
             .map(|vote| wire::stored::decode_vote(&vote))
             .transpose();
+        let mut promised = None;
+        let has_lost_entries =
+            is_sole && log.before_damage().is_some_and(|at| at.index.0 > 0) && log.write_off();
         let (vote, is_recovering) = match (read, log.damage()) {
             (read, Some(_)) => {
-                let vote = read.ok().flatten().and_then(|(vote, _)| vote);
-                log.renew(wire::stored::encode_vote(vote, true).into(), is_sole)?;
+                let (vote, was_recovering) = read.ok().flatten().unwrap_or((None, true));
+                let lacks_start = log.purged().is_some_and(|purged| purged.index > log.saved())
+                    || is_sole && log.before_damage().is_some();
+                let vote = reach_term(vote, log.last());
+                let stored = wire::stored::encode_vote(vote, true).into();
+                if lacks_start || seeded::has("damaged-log-dropped") {
+                    log.renew(stored, is_sole)?;
+                } else {
+                    log.save_vote(stored, Box::new(|_| ()));
+                    let is_known = !was_recovering && log.has_intact_vote() && log.has_intact_end();
+                    promised = is_known.then(|| log.last().map(position).unwrap_or_default());
+                }
                 (vote, true)
             }
             (read, None) => read?.unwrap_or_default(),
@@ -102,9 +133,13 @@ impl JournalLog {
         let stored = Mutex::new(StoredVote { vote, is_recovering });
         let is_emptied = is_sole && log.damage().is_some() && log.last().is_none();
         let opened = Arc::new(Self {
+            shown: Mutex::new(log.before_damage()),
             log,
             stored,
             unsynced: Arc::default(),
+            promised,
+            is_cut: AtomicBool::new(false),
+            has_lost_entries: AtomicBool::new(has_lost_entries),
         });
         if is_emptied {
             // The member must bootstrap its group again, which is not possible while it has a vote.
@@ -115,6 +150,7 @@ impl JournalLog {
 
     /// Marks the member as recovering, because evidence outside the log shows that entries may be lost.
     pub fn start_recovery(&self) {
+        self.is_cut.store(true, Ordering::Relaxed);
         self.update_vote(|stored| stored.is_recovering = true, Box::new(|_| ()));
     }
 
@@ -129,6 +165,72 @@ impl JournalLog {
             self.start_recovery();
         }
         has_lost_journal
+    }
+
+    /// Removes the entries, the vote and the checkpoint of a group without messages. Its member must have stopped. The next
+    /// one is recovering, as on a new disk.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    #[doc(hidden)]
+    pub async fn erase(&self) -> io::Result<()> {
+        self.restart(Position::default());
+        self.update_vote(
+            |stored| (stored.vote, stored.is_recovering) = (None, true),
+            Box::new(|_| ()),
+        );
+        let (sender, erased) = tokio::sync::oneshot::channel();
+        self.log
+            .remove_checkpoint(Box::new(move |outcome| drop(sender.send(outcome))));
+        erased.await.map_err(io::Error::other)?
+    }
+
+    /// Shows a starting member all entries up to the first damaged one after its `applied` entry. Ends the recovery of a log
+    /// that is whole again.
+    pub(in crate::member) fn reveal(&self, applied: Option<Position>) {
+        if let Some(applied) = applied.filter(|_| self.doubts()) {
+            self.log.skip_damage(id(applied));
+        }
+        let shown = self.log.before_damage();
+        *self.shown.lock() = shown;
+        if shown.is_none() && self.promised.is_some() && !self.is_cut.load(Ordering::Relaxed) && self.doubts()
+        {
+            self.trust();
+        }
+    }
+
+    /// Whether the log has entries that the member is not shown.
+    pub(in crate::member) fn has_hidden_entries(&self) -> bool {
+        self.shown.lock().is_some()
+    }
+
+    /// The last entry, including hidden ones.
+    pub(in crate::member) fn last(&self) -> Option<Position> {
+        self.log.last().map(position)
+    }
+
+    /// Whether a log that ends with `last` has every entry that this one is known to have had.
+    pub(in crate::member) fn is_covered_by(&self, last: Option<Position>) -> bool {
+        self.promised
+            .is_some_and(|promised| last.unwrap_or_default() >= promised)
+    }
+
+    /// Gives up the damaged entries.
+    pub(in crate::member) fn write_off(&self) {
+        self.has_lost_entries
+            .fetch_or(self.log.write_off(), Ordering::Relaxed);
+    }
+
+    /// Whether damaged entries were given up, because no member had them.
+    pub(in crate::member) fn has_lost_entries(&self) -> bool {
+        self.has_lost_entries.load(Ordering::Relaxed)
+    }
+
+    /// Must precede any change of the entries, which also removes the hidden ones.
+    fn before_change(&self) {
+        if self.shown.lock().take().is_some() {
+            self.is_cut.store(true, Ordering::Relaxed);
+        }
     }
 
     fn update_vote(&self, change: impl FnOnce(&mut StoredVote), done: Done) {
@@ -154,10 +256,14 @@ impl JournalLog {
 
 impl LogStorage for JournalLog {
     fn extent(&self) -> Extent {
+        let shown = *self.shown.lock();
         Extent {
             vote: self.stored.lock().vote,
             purged: self.log.purged().map(position),
-            last: self.log.last().map(position),
+            last: shown
+                .or_else(|| self.log.last())
+                .filter(|last| last.index.0 > 0)
+                .map(position),
         }
     }
 
@@ -166,6 +272,9 @@ impl LogStorage for JournalLog {
     }
 
     fn append(&self, entries: Vec<Record>, done: Done) {
+        if !entries.is_empty() {
+            self.before_change();
+        }
         let records: Vec<LogRecord> = entries.into_iter().map(to_store).collect();
         let bytes: usize = records.iter().map(|record| record.body.len()).sum();
         let unsynced = Arc::clone(&self.unsynced);
@@ -190,6 +299,7 @@ impl LogStorage for JournalLog {
     }
 
     fn cut(&self, from: LogIndex) {
+        self.before_change();
         self.log.truncate(from);
     }
 
@@ -198,12 +308,22 @@ impl LogStorage for JournalLog {
     }
 
     fn restart(&self, at: Position) {
+        self.before_change();
+        self.is_cut.store(true, Ordering::Relaxed);
         self.log.restart(id(at));
     }
 
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>> {
-        let records = self.log.read(range, max_bytes)?;
+        let end = self
+            .shown
+            .lock()
+            .map_or(range.end, |last| last.index.next().min(range.end));
+        let records = self.log.read(range.start..end, max_bytes)?;
         records.into_iter().map(from_store).collect()
+    }
+
+    fn journal(&self) -> Option<&Self> {
+        Some(self)
     }
 
     fn is_full(&self) -> bool {

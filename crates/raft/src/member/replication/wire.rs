@@ -1,5 +1,6 @@
 //! The protobuf messages between members. Message records have the same bytes as in the journal.
 
+pub(crate) mod repair;
 pub(crate) mod stored;
 
 use std::collections::BTreeSet;
@@ -195,6 +196,9 @@ pub(crate) struct LogEnd {
     /// Whether this is a synthetic response for a lost member, whose log is unknown.
     #[prost(bool, tag = "4")]
     pub(crate) is_lost: bool,
+    /// The answer to a [`repair::Query`]. Earlier versions send none.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) supply: Option<repair::Supply>,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]

@@ -3,10 +3,11 @@
 use natterjack_jetstream::Now;
 use natterjack_net::clock;
 
-/// The current wall clock and monotonic time.
+/// The current time. A wrong wall clock would expire messages on all replicas, so the other servers may overrule it.
 pub(crate) fn now() -> Now {
+    let mono_ns = clock::mono();
     Now {
-        wall_ns: clock::wall().0,
-        mono_ns: clock::mono(),
+        wall_ns: clock::agreed_wall(mono_ns).0,
+        mono_ns,
     }
 }

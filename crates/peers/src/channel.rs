@@ -137,6 +137,7 @@ impl RaftChannel {
 
     fn send_heartbeat(&self, with_leads: bool) {
         let mut heartbeat = self.peers.heartbeat(with_leads);
+        heartbeat.claims_receiver = self.peers.claims(self.peer);
         self.echo.stamp(&mut heartbeat, self.peers.now());
         self.session.try_send(Item::Heartbeat(heartbeat));
     }

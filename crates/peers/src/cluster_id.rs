@@ -1,14 +1,38 @@
 //! Separates servers whose stores come from different cluster bootstraps: they reject each other's calls, and treat
 //! each other as offline.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use natterjack_cluster::membership::identity;
 use natterjack_raft::member::ServerId;
 
 use super::Peers;
+use crate::frames::Heartbeat;
+
+/// Which servers belong to a cluster that has streams.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    /// The members of this server's cluster, if it has streams.
+    own: BTreeSet<ServerId>,
+    /// The id of another cluster that claims this server, as of the last heartbeats.
+    foreign: Option<u64>,
+}
 
 impl Peers {
+    pub fn set_claims(&self, servers: BTreeSet<ServerId>) {
+        self.claims.lock().own = servers;
+    }
+
+    pub(super) fn claims(&self, server: ServerId) -> bool {
+        self.claims.lock().own.contains(&server)
+    }
+
+    /// The id of another cluster that has claimed this server since the last call.
+    pub fn take_foreign_claim(&self) -> Option<u64> {
+        self.claims.lock().foreign.take()
+    }
+
     /// The id of this server's cluster, or [`identity::UNKNOWN`].
     pub(crate) fn cluster_id(&self) -> u64 {
         self.cluster_id.load(Ordering::Acquire)
@@ -19,8 +43,11 @@ impl Peers {
     }
 
     /// Compares the cluster id in a heartbeat of server `from` with this server's, and logs a new conflict.
-    pub(super) fn check_cluster_id(&self, from: ServerId, id: u64) {
-        let is_foreign = identity::conflict(self.cluster_id(), id);
+    pub(super) fn check_cluster_id(&self, from: ServerId, heartbeat: &Heartbeat) {
+        let is_foreign = identity::conflict(self.cluster_id(), heartbeat.cluster_id);
+        if is_foreign && heartbeat.claims_receiver {
+            self.claims.lock().foreign = Some(heartbeat.cluster_id);
+        }
         let has_changed = self.directory.lock().set_foreign(from, is_foreign);
         if has_changed
             && is_foreign

@@ -91,6 +91,12 @@ pub(super) struct Heartbeat {
     /// The id that the sender's cluster got at its bootstrap.
     #[prost(fixed64, tag = "13")]
     pub(super) cluster_id: u64,
+    /// The sender's wall clock, or 0 from an earlier version.
+    #[prost(sfixed64, tag = "14")]
+    pub(super) wall_ns: i64,
+    /// Whether the sender has streams, and counts the receiver as a member of its cluster.
+    #[prost(bool, tag = "15")]
+    pub(super) claims_receiver: bool,
 }
 
 /// A request. `to` is a raft group id or a topic.

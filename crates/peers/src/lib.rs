@@ -14,6 +14,7 @@
 
 mod calls;
 mod channel;
+mod clocks;
 mod cluster_id;
 mod connect;
 mod directory;
@@ -70,7 +71,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of calls that one raft group handles concurrently.
 const GROUP_CALLS_MAX: usize = 16;
 /// The protocol level that this version supports.
-const PROTOCOL_LEVEL: u32 = natterjack_cluster::LEVEL_CONSUMER_SETTINGS;
+const PROTOCOL_LEVEL: u32 = natterjack_cluster::LEVEL_REPAIR;
 
 /// Marks an account as having lost a hub on this server, until it is dropped.
 #[derive(Debug)]
@@ -136,6 +137,8 @@ pub struct Peers {
     me: ServerId,
     incarnation: u64,
     cluster_id: AtomicU64,
+    claims: Mutex<cluster_id::Claims>,
+    clocks: Mutex<clocks::Clocks>,
     started: Instant,
     /// Address of the dedicated raft port. Without one, peers use the route and gateway ports.
     listen_address: Option<SocketAddr>,
@@ -264,6 +267,8 @@ impl Peers {
             cluster: broker.and_then(|broker| broker.cluster.get().cloned()),
             incarnation: rand::random::<u64>().max(1),
             cluster_id: AtomicU64::default(),
+            claims: Mutex::default(),
+            clocks: Mutex::default(),
             started: Instant::now(),
             listen_address,
             is_disk_full: AtomicBool::new(false),
@@ -511,6 +516,7 @@ impl Peers {
             best_round_trip_ms: round_trips::to_wire(link.best),
             has_slow_link: link.is_slow,
             cluster_id: self.cluster_id(),
+            wall_ns: natterjack_net::clock::wall().0,
             disk_full: self.is_disk_full.load(Ordering::Relaxed),
             disk_hangs: self.is_disk_hung.load(Ordering::Relaxed),
             is_off: self.is_removed(),
@@ -527,7 +533,8 @@ impl Peers {
     }
 
     fn on_heartbeat(&self, from: ServerId, incarnation: u64, heartbeat: Heartbeat) {
-        self.check_cluster_id(from, heartbeat.cluster_id);
+        self.check_cluster_id(from, &heartbeat);
+        self.check_clock(from, &heartbeat);
         self.directory
             .lock()
             .on_heartbeat(from, incarnation, heartbeat, self.now());

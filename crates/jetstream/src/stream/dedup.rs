@@ -132,7 +132,11 @@ impl Dedup {
 
     fn expire_before(&mut self, now_ns: i64) {
         let oldest = now_ns.saturating_sub(self.window_ns);
-        while self.ids.first_ts_ns().is_some_and(|ts| ts < oldest) {
+        while self
+            .ids
+            .first_ts_ns()
+            .is_some_and(|ts| ts < oldest || natterjack_store::is_far_ahead(ts, now_ns))
+        {
             self.ids.pop();
         }
     }

@@ -3,6 +3,7 @@
 
 use natterjack_jsapi::stream::Storage as ApiStorage;
 use natterjack_jsapi::{ApiError, errors, headers};
+use natterjack_store::is_far_ahead;
 use natterjack_store::{BatchBuilder, NewRecord, Seq, Storage, TTL_NEVER, accounted, flags};
 
 use super::counter::{self, Decimal};
@@ -148,8 +149,9 @@ impl Stream {
             Ok(seq) => seq,
             Err(error) => return Verdict::Refused(error),
         };
-        // Time stamps never go back, whatever the clock does.
-        let ts_ns = now.wall_ns.max(self.overlay.last_ts_ns);
+        // Time stamps ascend through small steps of the clock. One that is far ahead was wrong, and would stop expiry.
+        let floor = Some(self.overlay.last_ts_ns).filter(|last| !is_far_ahead(*last, now.wall_ns));
+        let ts_ns = floor.map_or(now.wall_ns, |floor| floor.max(now.wall_ns));
         let value = parsed.counted.as_ref().map(|c| counter::payload(&c.total));
         let payload = value.as_deref().unwrap_or(message.payload);
         let block = parsed.stored_headers(message.headers);

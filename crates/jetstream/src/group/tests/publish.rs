@@ -22,6 +22,21 @@ fn an_ack_names_stream_and_sequence() {
 }
 
 #[test]
+fn time_stamps_follow_a_corrected_clock_but_no_small_step_back() {
+    let mut world = World::new(|_| {});
+    let start = world.now.wall_ns;
+    let second = i64::try_from(SECOND).unwrap();
+    for (seq, (clock, stamp)) in (1..).zip([(3600, 3600), (5, 5), (3, 5)]) {
+        world.now.wall_ns = start + clock * second;
+        world.publish("s.a", "1");
+        assert_eq!(
+            world.group.store().load(Seq(seq)).unwrap().ts_ns(),
+            start + stamp * second
+        );
+    }
+}
+
+#[test]
 fn acks_precede_apply_unless_near_a_storage_limit() {
     let mut world = World::new(|_| {});
     for (max, flushes) in [(u64::MAX, 1), (1000, 2), (110, 2)] {

@@ -52,7 +52,7 @@ impl Outbox {
     }
 
     /// Creates a second `Outbox` for the same account, for use by another task.
-    pub(super) fn sibling(&self) -> Self {
+    pub(crate) fn sibling(&self) -> Self {
         Self::new(&self.host, &self.dispatcher.account)
     }
 

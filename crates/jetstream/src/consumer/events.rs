@@ -118,8 +118,8 @@ impl Consumers {
 
     /// Handles a pull request.
     pub fn on_pull(&mut self, id: u32, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
-        if let Some(consumer) = self.local_mut(id) {
-            consumer.on_pull(now, reply, body, fx);
+        if let Some(consumer) = self.slots.get_mut(&id).filter(|c| !c.is_remote) {
+            consumer.on_pull(now, reply, body, &mut self.outgoing.gate(id, false, fx));
         }
         self.reschedule(id, now);
     }
@@ -134,9 +134,9 @@ impl Consumers {
         reply: Option<&[u8]>,
         fx: &mut dyn Effects,
     ) -> AckEffects {
-        let outcome = self
-            .local_mut(id)
-            .map(|c| c.on_ack(now, ack, body, reply, fx))
+        let consumer = self.slots.get_mut(&id).filter(|c| !c.is_remote);
+        let outcome = consumer
+            .map(|c| c.on_ack(now, ack, body, reply, &mut self.outgoing.gate(id, false, fx)))
             .unwrap_or_default();
         self.reschedule(id, now);
         outcome

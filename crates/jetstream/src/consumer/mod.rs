@@ -8,6 +8,7 @@ mod deliver;
 mod events;
 mod ids;
 mod machine;
+pub(crate) mod outgoing;
 mod persistence;
 mod priority;
 mod pull;
@@ -86,6 +87,9 @@ pub struct Consumers {
     /// Size of the unlogged changes of all consumers, bytes.
     changed_bytes: usize,
     scratch: Scratch,
+    pub(crate) outgoing: outgoing::Outgoing,
+    /// Whether deliveries that need an ack wait for their commit, as of the last run.
+    pub(crate) commits_first: bool,
     /// Whether the stream has other replicas, from which damaged messages can be repaired.
     pub(crate) has_replicas: bool,
     /// The stream's retention, as of the last run.
@@ -385,7 +389,10 @@ impl Consumers {
         self.unindex(id);
         self.stale_pending.remove(&id);
         let mut consumer = self.slots.remove(&id)?;
-        consumer.end_all(line, false, fx);
+        if line != LEADERSHIP_CHANGE {
+            self.outgoing.flush(id, fx);
+        }
+        consumer.end_all(line, false, &mut self.outgoing.gate(id, false, fx));
         // A reader whose deletion was lost with its leader may share its name with a newer consumer.
         if self.lookup(&consumer.name) == Some(id) {
             self.by_name.remove(&consumer.name);
@@ -404,6 +411,7 @@ impl Consumers {
     /// Ends all pull requests, as at shutdown.
     pub fn end_requests(&mut self, line: &str, fx: &mut dyn Effects) {
         for consumer in self.slots.values_mut() {
+            self.outgoing.flush(consumer.id, fx);
             consumer.end_all(line, true, fx);
         }
     }

@@ -1,5 +1,6 @@
 //! Schedules consumers: round-robin delivery, timers, and collection of their changes for the log.
 
+use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_store::MsgStore;
 
 use super::Consumers;
@@ -92,6 +93,11 @@ impl Consumers {
             consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
             let messages = left.messages.min(TURN_MESSAGES);
             let mut turn = Budget { messages, ..left };
+            let needs_ack = matches!(consumer.config.ack_policy, AckPolicy::Explicit | AckPolicy::All);
+            let fx =
+                &mut self
+                    .outgoing
+                    .gate(id, self.commits_first && needs_ack && !consumer.is_unlogged, fx);
             let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);
             released.extend(newly_released);
             left.messages = left
@@ -108,6 +114,7 @@ impl Consumers {
 
     /// Runs due timers. Returns inactive consumers, which the caller deletes.
     pub fn on_tick(&mut self, now: Now, fx: &mut dyn Effects) -> Vec<u32> {
+        self.check_barriers(now.mono_ns, fx);
         let mut inactive = Vec::new();
         while let Some((_, id)) = self
             .deadlines
@@ -120,11 +127,11 @@ impl Consumers {
             {
                 self.visits += 1;
             }
-            let Some(consumer) = self.get_mut(id) else {
+            let Some(consumer) = self.slots.get_mut(&id) else {
                 continue;
             };
             consumer.registered_deadline = None;
-            if consumer.on_tick(now, fx) {
+            if consumer.on_tick(now, &mut self.outgoing.gate(id, false, fx)) {
                 // If the deletion fails, it is retried after another inactive threshold.
                 consumer.idle_since = Some(now.mono_ns);
                 inactive.push(id);
@@ -137,7 +144,8 @@ impl Consumers {
     /// When the next timer is due, monotonic.
     #[must_use]
     pub fn next_deadline_ns(&self) -> Option<u64> {
-        self.deadlines.first().map(|(at, _)| *at)
+        let first = self.deadlines.first().map(|(at, _)| *at);
+        first.into_iter().chain(self.outgoing.check_at).min()
     }
 
     /// Whether some changes are to be logged and synced without delay.

@@ -153,6 +153,9 @@ impl StreamGroup {
     /// Delivers at most `budget` messages, and fewer if they are large. Returns whether there is more to deliver.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         let more = self.run_consumers(now, fx, budget);
+        for (id, barrier) in self.consumers.outgoing.take_barriers(now.mono_ns) {
+            self.confirm_when_committed(id, Some(&barrier), fx);
+        }
         // An unlogged consumer passes its barrier at once, and may then deliver more.
         self.run_trackers(now, fx) || more
     }
@@ -163,9 +166,12 @@ impl StreamGroup {
         }
         // Backpressure: each delivery adds a change. The commit that unblocks these changes triggers another run.
         let group_bytes = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
-        if self.consumers.changed_bytes().saturating_add(group_bytes) > UNLOGGED_BYTES_MAX {
+        if self.consumers.changed_bytes().saturating_add(group_bytes) > UNLOGGED_BYTES_MAX
+            || self.consumers.outgoing.is_full()
+        {
             return false;
         }
+        self.consumers.commits_first = self.commits_first && !seeded::has("delivery-uncommitted");
         self.consumers.has_replicas = self.stream.config.num_replicas > 1;
         self.consumers.retention = self.stream.config.retention;
         let mut released = Vec::new();
@@ -417,6 +423,9 @@ impl StreamGroup {
 
     /// Ends all pull requests, because the server stops.
     pub fn stop(&mut self, fx: &mut dyn Effects) {
+        if self.replica.is_some() {
+            self.consumers.abandon_deliveries(fx);
+        }
         self.consumers.end_requests("409 Server Shutdown", fx);
     }
 

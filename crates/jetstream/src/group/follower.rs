@@ -13,7 +13,7 @@
 //!   outstanding for `REPORT_TIMEOUT_NS`, since it may have been replaced.
 //!
 //! An ack is confirmed only after its report is committed, and only the leader removes messages. If the follower
-//! crashes, its unreported deliveries and acks are lost and those messages are delivered again.
+//! crashes, its unreported acks are lost and those messages are delivered again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -160,6 +160,7 @@ impl StreamGroup {
     /// Stops serving consumers as a follower, and ends their pull requests. Serving resumes when the next report is
     /// committed.
     pub fn stop_serving(&mut self, fx: &mut dyn Effects) {
+        self.consumers.abandon_deliveries(fx);
         self.pause_groups(fx);
         let Some(replica) = self.replica.as_mut().filter(|r| !r.leads) else {
             return;
@@ -301,7 +302,7 @@ impl StreamGroup {
 
     /// Runs due timers of consumers that a follower serves.
     pub(super) fn tick_served(&mut self, now: Now, fx: &mut dyn Effects) {
-        if self.consumers.is_empty() {
+        if self.consumers.is_empty() && self.consumers.next_deadline_ns().is_none() {
             return;
         }
         let mut inactive = self.consumers.on_tick(now, fx);

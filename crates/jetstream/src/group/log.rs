@@ -232,6 +232,7 @@ impl StreamGroup {
         let mut remove = std::mem::take(&mut self.remove);
         remove.append(&mut self.retry_removals);
         self.removal_retry_due = None;
+        self.ack_replies.splice(0..0, self.retry_barriers.drain(..));
         let waiters = Waiters {
             ack_replies: std::mem::take(&mut self.ack_replies),
             deferred: std::mem::take(&mut self.deferred),

@@ -11,12 +11,12 @@
 //!   in log order. If the log rejects messages, they and all later ones are rolled back.
 //! - Apply: cannot fail and depends only on the log, so replicas and restarts reach the same state.
 //!
-//! Consumers run ahead of the log. They deliver applied messages and process acks at once; their state changes are
-//! logged afterwards in batches, together with the removals that those acks cause.
+//! Consumers run ahead of the log. They choose applied messages and process acks at once; their state changes are logged
+//! afterwards in batches, together with the removals that those acks cause. The server lets a delivery that needs an ack
+//! wait for that commit.
 //!
 //! No pub ack or ack reply is sent before its entry is committed. A crash therefore loses only unconfirmed messages
-//! and acks, and the record of recent deliveries, which are then repeated. The exception is `persist_mode: async`,
-//! where messages count as committed before they are synced.
+//! and acks. The exception is `persist_mode: async`, where messages count as committed before they are synced.
 
 mod admit;
 mod apply;
@@ -184,6 +184,10 @@ pub struct StreamGroup {
     last_awaited: Seq,
     json: Vec<u8>,
     restoring: bool,
+    /// See [`Self::commit_deliveries_first`].
+    commits_first: bool,
+    /// Barriers of deliveries in `retry_changes`.
+    retry_barriers: Vec<Vec<u8>>,
     /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
     interest_proposals: usize,
     readers: readers::PendingReaders,
@@ -246,10 +250,19 @@ impl StreamGroup {
             last_awaited: Seq::ZERO,
             json: Vec::new(),
             restoring: false,
+            commits_first: false,
+            retry_barriers: Vec::new(),
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
             replica: None,
         }
+    }
+
+    /// Makes deliveries that need an ack wait until the log has them, so that they count after a crash. Without this,
+    /// [`Self::run`] delivers at once.
+    #[doc(hidden)]
+    pub const fn commit_deliveries_first(&mut self) {
+        self.commits_first = true;
     }
 
     /// Sets the limits of atomic and fast batches.

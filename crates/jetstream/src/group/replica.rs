@@ -151,6 +151,7 @@ impl StreamGroup {
     /// Makes this replica a follower. Ends pull requests, and returns the outcomes of all waiting commands. Publishers
     /// get no reply: entries in flight may still be committed, and then arrive through [`Self::replay`].
     pub fn step_down(&mut self, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
+        self.consumers.abandon_deliveries(fx);
         self.pause_groups(fx);
         self.abandon_readers(fx);
         let Some(replica) = &mut self.replica else {
@@ -159,6 +160,7 @@ impl StreamGroup {
         replica.leads = false;
         replica.groups.drop_plans();
         self.retry_changes.clear();
+        self.retry_barriers.clear();
         self.consumers.end_requests(LEADERSHIP_CHANGE, fx);
         self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
         let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];

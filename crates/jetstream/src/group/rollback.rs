@@ -10,6 +10,7 @@ use natterjack_store::{EntryBody, LogIndex};
 use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
 use crate::command::Command;
 use crate::consumer::CONSUMER_DELETED;
+use crate::consumer::outgoing::Outgoing;
 use crate::effect::Effects;
 use crate::stream::header;
 
@@ -52,6 +53,14 @@ impl StreamGroup {
         fx: &mut dyn Effects,
     ) -> Option<(Ticket, Outcome)> {
         self.removals_done = self.removals_done.max(waiters.removals);
+        for reply in waiters.ack_replies {
+            match (Outgoing::parse_barrier(&reply), &self.replica) {
+                (None, _) => {}
+                (Some(_), Some(_)) => self.retry_barriers.push(reply),
+                // Workers must be able to empty a queue whose disk is full.
+                (Some(_), None) => self.consumers.confirm_ack(&reply, fx),
+            }
+        }
         for (ticket, outcome) in waiters.deferred {
             // A reset that is not durable has failed. Other commands have already taken effect and only waited for
             // removals.

@@ -1,5 +1,6 @@
 //! Replicated consumers.
 
+mod deliveries;
 mod groups;
 mod leaders;
 mod offline;

@@ -115,10 +115,14 @@ impl Consumers {
     /// Hands a consumer over to `server`, 0 for the stream's leader. Stops serving it here at once; the new owner
     /// starts after the commit.
     pub(crate) fn hand_over(&mut self, id: u32, server: u64, now: Now, fx: &mut dyn Effects) {
-        let Some(consumer) = self.get_mut(id).filter(|c| c.state.owner.server != OWN_GROUP) else {
+        let Some(consumer) = self
+            .slots
+            .get_mut(&id)
+            .filter(|c| c.state.owner.server != OWN_GROUP)
+        else {
             return;
         };
-        consumer.end_all(LEADERSHIP_CHANGE, true, fx);
+        consumer.end_all(LEADERSHIP_CHANGE, true, &mut self.outgoing.gate(id, false, fx));
         let epoch = consumer.state.owner.epoch.saturating_add(1);
         consumer.change(Change::Handover { server, epoch });
         consumer.urgent = true;
@@ -208,8 +212,8 @@ impl Consumers {
 
     /// Stops serving a consumer for its own group, but keeps it as a remote consumer. Used on the stream's leader.
     pub(crate) fn stop_serving_for_group(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
-        if let Some(consumer) = self.get_mut(id) {
-            consumer.end_all(line, true, fx);
+        if let Some(consumer) = self.slots.get_mut(&id) {
+            consumer.end_all(line, true, &mut self.outgoing.gate(id, false, fx));
             consumer.is_remote = true;
             if let Some(deadline) = consumer.registered_deadline.take() {
                 self.deadlines.remove(&(deadline, id));
@@ -230,8 +234,8 @@ impl Consumers {
 
     /// Stops serving a consumer and drops its live state. Its pull requests end with the status `line`.
     pub(crate) fn stop_serving(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
-        if let Some(consumer) = self.get_mut(id) {
-            consumer.end_all(line, true, fx);
+        if let Some(consumer) = self.slots.get_mut(&id) {
+            consumer.end_all(line, true, &mut self.outgoing.gate(id, false, fx));
         }
         self.apply_delete(id, line, fx);
     }

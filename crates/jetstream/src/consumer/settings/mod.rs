@@ -60,6 +60,9 @@ impl Consumers {
 
     /// Sends the reply to an ack that is committed, or passes a barrier to its consumer.
     pub(crate) fn confirm_ack(&mut self, reply: &[u8], fx: &mut dyn Effects) {
+        if let Some((id, number)) = super::outgoing::Outgoing::parse_barrier(reply) {
+            return self.outgoing.confirm(id, number, fx);
+        }
         let Some((id, number)) = Barrier::parse(reply) else {
             fx.send(reply, None, &[], &[]);
             return;

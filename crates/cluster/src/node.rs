@@ -58,6 +58,8 @@ pub enum Notice<'a> {
     Recreated(&'a Assigned),
     /// This server is sending a snapshot of a stream without its damaged messages, because no replica is intact.
     DamageOmitted(&'a Assigned),
+    /// A stream has lost acknowledged messages, or may have, for this reason.
+    Loss(&'a Assigned, &'a str),
     /// This server's replica of a stream, whose log ends at this position, is about to be promoted.
     Promoting(&'a Assigned, Position),
     /// This server has installed a snapshot of this group.
@@ -147,6 +149,9 @@ pub trait Node: Send + Sync + 'static {
     fn routed(&self) -> BoxFuture<'_, (usize, usize)>;
     /// Calls a server, which may be this one.
     fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>>;
+    /// Tells these servers that they are members of a cluster with streams. Returns the id of another cluster that has told
+    /// this server so since the last call.
+    fn exchange_claims(&self, servers: BTreeSet<ServerId>) -> Option<u64>;
     fn is_rescuing(&self) -> bool;
     /// Servers that groups here may wait for, and that have been silent for [a while](crate::membership::quorum::LOST_AFTER).
     fn unresponsive(&self) -> BTreeSet<ServerId>;

@@ -9,8 +9,11 @@ use natterjack_raft::member::ServerId;
 pub const LEVEL_CONSUMERS: u32 = 2;
 /// The protocol level from which servers compare their copies of a stream, for an import or a recovery.
 pub const LEVEL_RECOVERY: u32 = 3;
+
 /// The protocol level that introduced order per key and dead letters, whose records earlier versions cannot read.
 pub const LEVEL_CONSUMER_SETTINGS: u32 = 4;
+/// The protocol level from which servers supply single messages and entries for a repair.
+pub const LEVEL_REPAIR: u32 = 5;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -117,7 +117,7 @@ pub(super) async fn send_snapshot(
         buffer: Vec::new(),
     };
     match sender.send_archive(stream, packing).await {
-        Ok(()) => sender.finish(),
+        Ok(is_complete) => sender.finish(is_complete),
         Err(status) => {
             let block = format!("NATS/1.0 {status}\r\n\r\n");
             outbox.publish(options.deliver_subject.as_bytes(), None, block.as_bytes(), &[]);
@@ -156,8 +156,9 @@ impl ChunkSender<'_> {
             .has_interest(self.options.deliver_subject.as_bytes(), None)
     }
 
-    /// Packs and sends the archive in full chunks. The remainder stays in `buffer`.
-    async fn send_archive(&mut self, stream: &Stream, mut packing: Packing) -> Result<(), &'static str> {
+    /// Packs and sends the archive in full chunks. The remainder stays in `buffer`. Returns whether no message is damaged.
+    async fn send_archive(&mut self, stream: &Stream, mut packing: Packing) -> Result<bool, &'static str> {
+        let mut is_complete = true;
         let mut from = Some(packing.snapshot.state().first_seq);
         while let Some(seq) = from {
             let packed = packing.pack(seq).await;
@@ -170,15 +171,15 @@ impl ChunkSender<'_> {
                     .await;
             }
             // A backup after the repair will be complete. Without other replicas, the rest is worth saving.
-            let is_incomplete = corrupt.is_some() || packing.snapshot.state().lost_msgs > 0;
-            if is_incomplete && stream.config().num_replicas > 1 {
+            is_complete &= corrupt.is_none() && packing.snapshot.state().lost_msgs == 0;
+            if !is_complete && stream.config().num_replicas > 1 {
                 return Err("500 Message Is Damaged");
             }
             self.buffer.extend(packing.packer.take());
             self.send_full_chunks().await?;
         }
         self.buffer.extend(packing.packer.finish());
-        self.send_full_chunks().await
+        self.send_full_chunks().await.map(|()| is_complete)
     }
 
     async fn send_full_chunks(&mut self) -> Result<(), &'static str> {
@@ -210,13 +211,15 @@ impl ChunkSender<'_> {
         Ok(())
     }
 
-    fn finish(&mut self) {
+    fn finish(&mut self, is_complete: bool) {
         let to = self.options.deliver_subject.as_bytes();
         if !self.buffer.is_empty() {
             self.outbox.publish(to, None, &[], &self.buffer);
         }
         // As in nats-server, a single-chunk snapshot ends with an empty message that has no status.
-        let status: &[u8] = if self.index == 0 {
+        let status: &[u8] = if !is_complete {
+            b"NATS/1.0 500 Backup Lacks Damaged Messages\r\n\r\n"
+        } else if self.index == 0 {
             b""
         } else {
             b"NATS/1.0 204\r\n\r\n"

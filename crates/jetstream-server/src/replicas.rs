@@ -255,7 +255,12 @@ impl JetStream {
         if is_new {
             options.label = strays::replica_label(group, assignment);
         }
-        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))?;
+        let opened = run_blocking(!is_new, || opening.open_files(&self.store, source, &options));
+        if opened.is_err() && is_new {
+            // The next attempt must not take the replica for one that has lost its files.
+            self.update_catalog(LocalEntry::Unhost(group)).await?;
+        }
+        let (log, messages) = opened?;
         if let Some((Some(_), stored)) = strays::read_label(messages.label())
             && !strays::is_same_stream(&stored, assignment)
         {

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use natterjack_client::RequestError;
 use natterjack_jsapi::cluster::{ClusterInfo, PeerInfo};
+use natterjack_jsapi::errors;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::system::{empty_body, gather, gather_until};
 use crate::jetstream::listing::{describe_down, is_down};
-use crate::session::{Session, from_value, sleep};
+use crate::session::{Session, from_value, is_api_error, sleep};
 use crate::view::output::log;
-use crate::view::{Cell, Table, outln};
+use crate::view::{Cell, Table, human, outln};
 
 const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 /// Maximum wait for a change to show in the meta group.
@@ -233,11 +235,54 @@ pub(super) async fn step_down(session: &Session) -> anyhow::Result<()> {
     print_when(session, |group| group.cluster.leader != before).await
 }
 
+/// Removes server `name`. The answer comes once its streams have moved, so this asks again for as long as it has any.
+async fn request_removal(session: &Session, name: &str) -> anyhow::Result<Value> {
+    let mut was_moving = false;
+    loop {
+        let error = match session.api("SERVER.REMOVE", &json!({"peer": name})).await {
+            // The answer to the previous request came too late.
+            Err(error) if was_moving && is_api_error(&error, errors::CLUSTER_SERVER_NOT_MEMBER.err_code) => {
+                return Ok(json!({"success": true}));
+            }
+            Err(error) if matches!(error.downcast_ref(), Some(RequestError::Timeout(_))) => error,
+            answer => return answer,
+        };
+        let responses = gather_until(
+            session,
+            JSZ,
+            &json!({"server_name": name, "exact_match": true}),
+            |all| !all.is_empty(),
+        )
+        .await?;
+        let data = responses
+            .first()
+            .map_or(&Value::Null, |response| &response["data"]);
+        let (streams, bytes) = (
+            data["streams"].as_u64().unwrap_or(0),
+            data["bytes"].as_u64().unwrap_or(0),
+        );
+        let is_moving = streams > 0
+            && data["meta_cluster"]["leader"]
+                .as_str()
+                .is_some_and(|leader| !leader.is_empty());
+        if is_moving {
+            log(format_args!(
+                "Server {name} still has {} with {}: keep it running",
+                human::plural(streams, "stream"),
+                human::bytes(bytes)
+            ));
+        } else if !was_moving {
+            return Err(error);
+        }
+        was_moving = is_moving;
+    }
+}
+
 /// `server cluster peer-remove`.
 pub(super) async fn remove_peer(session: &Session) -> anyhow::Result<()> {
     let name = session.args.require("name")?;
     session.confirm(&format!("remove server {name} from the cluster"))?;
-    let response = session.api("SERVER.REMOVE", &json!({"peer": name})).await?;
+    let response = request_removal(session, name).await?;
     if session.out.json {
         return session.out.json(&response);
     }

@@ -50,6 +50,17 @@ fn snapshot_request(session: &Session, inbox: &str) -> anyhow::Result<Value> {
     Ok(request)
 }
 
+/// Checks the message that ends an archive. Returns whether the archive has all messages.
+fn check_end(end: &Message) -> anyhow::Result<bool> {
+    if end
+        .status()
+        .is_some_and(|(_, text)| text == "Backup Lacks Damaged Messages")
+    {
+        return Ok(false);
+    }
+    check_status(end).map(|()| true)
+}
+
 /// Backs up the stream `name` into the directory `target`.
 async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
     let args = &session.args;
@@ -76,7 +87,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     let mut file = File::create(&archive).with_context(|| archive.display().to_string())?;
     let progress = Progress::new(args.is_on("progress"), bytes, Unit::Bytes);
     let (mut received, mut count) = (0u64, 0u64);
-    loop {
+    let is_complete = loop {
         let Ok(chunk) = tokio::time::timeout(IDLE_TIMEOUT.max(session.timeout), chunks.next()).await else {
             bail!(
                 "the server stopped responding; the backup in {} is not complete",
@@ -85,8 +96,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
         };
         let chunk = chunk.context("the connection was lost")?;
         if chunk.payload().is_empty() {
-            check_status(&chunk)?;
-            break;
+            break check_end(&chunk)?;
         }
         if let Some(reply) = chunk.reply() {
             client.publish(&reply, "").await?;
@@ -95,11 +105,17 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
         received += chunk.payload().len() as u64;
         count += 1;
         progress.add(chunk.payload().len() as u64);
-    }
+    };
     drop(progress);
     file.sync_all()?;
     let manifest = json!({"config": snapshot["config"], "state": snapshot["state"]});
     std::fs::write(&meta, serde_json::to_vec_pretty(&manifest)?)?;
+    if !is_complete {
+        bail!(
+            "stream {name:?} has damaged messages, which its info lists as lost; the backup in {} has all others",
+            target.display()
+        );
+    }
     let elapsed_ms = started.elapsed().as_millis();
     if session.out.json {
         return session.out.json(&json!({

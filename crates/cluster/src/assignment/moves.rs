@@ -267,6 +267,26 @@ pub async fn move_off<N: Node>(
     assign(node, assigned, &members).await
 }
 
+/// Moves a stream off a server that is being removed: as [`evacuate`] does, or else to any other cluster.
+pub(crate) async fn move_elsewhere<N: Node>(
+    node: &N,
+    assigned: &Assigned,
+    server: ServerId,
+) -> Result<(), ApiError> {
+    let replaced = replace(node, assigned, server, true).await;
+    if replaced.is_ok() || assigned.members.len() > 1 {
+        return replaced;
+    }
+    let mut config = assigned.config.clone();
+    config.num_replicas = 1;
+    assign(
+        node,
+        assigned,
+        &choose_for_move(node, &config, &[], server).await?,
+    )
+    .await
+}
+
 /// Moves all streams off a server. A stream without a replacement loses that replica, unless it is the last one.
 pub async fn evacuate<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
     let _offline = ask(node, server, &rpc::Evacuated).await;

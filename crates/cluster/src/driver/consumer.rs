@@ -279,6 +279,7 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         let (key, member, log) = (self.key, Arc::clone(self.raft.member()), self.raft.log());
         let summary = group.consumer_group(key.consumer).map(|group| group.at.index);
         if !member.has_failed()
+            && !member.must_restart()
             && member
                 .needs_snapshot()
                 .is_none_or(|needed| summary < Some(needed.at))

@@ -9,7 +9,8 @@
 //!
 //! A bootstrap needs every proposed server to agree, so a server that lost its disk cannot start a second meta group
 //! while it sees a member of the existing one. Promises are volatile: after a crash before step 4 the protocol starts
-//! over. If two meta groups form anyway, their [cluster ids](super::identity) keep them apart.
+//! over. If two meta groups form anyway, their [cluster ids](super::identity) keep them apart, unless the new one has
+//! no streams: its servers then erase their meta state, and join the earlier one like servers with new disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -4,6 +4,9 @@
 mod bootstrap;
 pub mod identity;
 pub mod quorum;
+mod removal;
+
+pub use removal::remove_server;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -11,11 +14,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bootstrap::{View, with_servers};
-use natterjack_jsapi::{ApiError, errors};
+
 use natterjack_raft::member::{Members, NeedsSnapshot, ServerId};
 use natterjack_store::{LogIndex, seeded};
 
-use crate::assignment::moves;
 use crate::meta::{META, install_snapshot};
 use crate::rpc::{self, ask, ask_all};
 use crate::runtime::sleep;
@@ -34,6 +36,8 @@ const REJOIN_DELAY: Duration = Duration::from_secs(300);
 pub(crate) struct State {
     promised: Option<(ServerId, Duration)>,
     removed: BTreeMap<ServerId, Duration>,
+    /// The running server whose streams are moving for its removal, and the number of the latest request for that.
+    leaving: (Option<ServerId>, u64),
 }
 
 impl State {
@@ -73,7 +77,23 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
         let Some(strong) = node.upgrade() else { return };
         let (node, meta) = (&*strong, strong.meta());
         let status = meta.status();
-        if let Some(needed) = status.lacks {
+        let has_streams =
+            meta.read(|registry| registry.streams().next().is_some()) || !node.stored().is_empty();
+        let claim = node.exchange_claims(if has_streams {
+            status.members.all()
+        } else {
+            BTreeSet::new()
+        });
+        if let Some(id) =
+            claim.filter(|id| !has_streams && meta.is_foreign(*id) && !seeded::has("empty-cluster-kept"))
+        {
+            tracing::warn!(
+                "This server's new JetStream cluster has no streams, and gives way to an earlier one that has"
+            );
+            if let Err(why) = meta.give_way(node, id).await {
+                tracing::error!("Failed to leave the new JetStream cluster: {why}");
+            }
+        } else if let Some(needed) = status.lacks {
             tracing::info!(
                 "The meta state is behind the leader's purged log: installing a snapshot from another server"
             );
@@ -81,6 +101,12 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
                 tracing::warn!("Failed to install a snapshot of the meta state: {why}");
                 sleep::<N::Rt>(Duration::from_secs(1)).await;
             }
+        } else if meta.member().must_restart() {
+            if let Err(why) = meta.restart_member().await {
+                tracing::warn!("Failed to rejoin the meta group with the repaired log: {why}");
+            }
+        } else if meta.member().has_damaged_log() {
+            // Its members may be among the hidden entries, so it proposes no bootstrap.
         } else if status.members.all().is_empty() {
             // The leader of an idle group sends heartbeats only for a second after a restart. If this server lost its
             // disk and missed those, the leader would believe for ever that it has the whole log.
@@ -147,7 +173,7 @@ async fn bootstrap<N: Node>(node: &N, servers: BTreeSet<ServerId>) {
 /// Whether this server agrees to the bootstrap of `servers` that server `from` proposes.
 pub(crate) fn prepare_bootstrap(node: &impl Node, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
     let meta = node.meta();
-    let is_new = meta.status().members.all().is_empty();
+    let is_new = meta.status().members.all().is_empty() && !meta.member().has_damaged_log();
     is_new
         && candidates(node.peers()).keys().eq(servers)
         && meta.membership.lock().promise(from, meta.uptime())
@@ -198,43 +224,6 @@ async fn add_servers<N: Node>(node: &N) {
     {
         tracing::warn!("Failed to add servers to the JetStream cluster: {error}");
     }
-}
-
-/// On the meta leader, removes `server` from the cluster. If the server is online, it is evacuated first.
-///
-/// # Errors
-/// 10202 while another change is in progress, 10008 when this server loses the leadership.
-pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
-    let meta = node.meta();
-    if node.is_online(server) {
-        moves::evacuate(node, server).await?;
-        let _applied = ask(
-            node,
-            server,
-            &rpc::AwaitApplied {
-                index: meta.applied(),
-            },
-        )
-        .await;
-    }
-    let Members {
-        mut voters,
-        mut learners,
-    } = meta.status().members;
-    let mut voters = voters.pop().unwrap_or_default();
-    voters.remove(&server);
-    learners.remove(&server);
-    meta.membership.lock().removed.insert(server, meta.uptime());
-    let rest = Members {
-        voters: vec![voters],
-        learners,
-    };
-    if meta.member().change_members(&rest).await.is_err() {
-        meta.membership.lock().removed.remove(&server);
-        return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
-    }
-    let _may_be_offline = ask(node, server, &rpc::Removed).await;
-    Ok(())
 }
 
 /// The meta leader. Also works on a removed server, which is not informed of elections.

@@ -128,7 +128,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             changed: Notify::new(),
             unreadable: AtomicU64::new(0),
             started: Rt::Instant::now(),
-            known_at_start: log.extent().last.map_or(0, |at| at.index.0),
+            known_at_start: log.log().last().map_or(0, |at| at.index.0),
             started_without_log: AtomicBool::new(log.doubts()),
             log,
             has_reached_leader: AtomicBool::new(false),
@@ -174,6 +174,43 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             (status.leader, status.leads, status.serves, status.lacks) = (None, false, false, None);
         }
         status
+    }
+
+    pub(crate) fn is_foreign(&self, cluster_id: u64) -> bool {
+        identity::conflict(self.cluster_id.load(Ordering::Acquire), cluster_id)
+    }
+
+    /// Erases the meta state, which has no streams, and joins the cluster with the id `cluster_id`. After a crash in between,
+    /// the server still has its old id, and does this again.
+    pub(crate) async fn give_way(&self, node: &impl Node, cluster_id: u64) -> io::Result<()> {
+        let old = {
+            let (mut state, mut driver) = (self.state.lock(), self.driver.lock());
+            *state = State::default();
+            driver.detach()
+        };
+        old.stop().await;
+        self.log.erase().await?;
+        self.set_applied(LogIndex(0));
+        self.started_without_log.store(true, Ordering::Relaxed);
+        self.has_reached_leader.store(false, Ordering::Relaxed);
+        // Its former peers must not send it their log again.
+        self.cluster_id.store(cluster_id, Ordering::Release);
+        node.notify(Notice::ClusterId(cluster_id));
+        let restart = self.driver.lock().restart(AppliedState::default());
+        let started = restart.await;
+        self.driver.lock().install(started)
+    }
+
+    /// Replaces the member with one that starts from the applied state.
+    pub(crate) async fn restart_member(&self) -> io::Result<()> {
+        let restart = {
+            let (mut state, mut driver) = (self.state.lock(), self.driver.lock());
+            state.step_down();
+            let applied_state = driver.member().applied_state();
+            driver.restart(applied_state)
+        };
+        let started = restart.await;
+        self.driver.lock().install(started)
     }
 
     /// Index of the last applied entry.
@@ -279,6 +316,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let event = self.driver.lock().accept(event);
         match event {
             Some(Event::Committed { at, what: payload }) => {
+                let had_id = identity::of(&state.registry).is_some();
                 if self.apply(node, &mut state, at, payload).is_none() {
                     return self.stop_before(&mut state, at);
                 }
@@ -294,7 +332,8 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
                 {
                     *upto = at.0.max(*upto);
                 }
-                if self.update_cluster_id(node, &state.registry) {
+                let gets_id = !had_id && identity::of(&state.registry).is_some();
+                if self.update_cluster_id(node, &state.registry) || gets_id {
                     // After a restart the id is needed before any leader confirms the entries in the log.
                     self.write_snapshot(&state.registry);
                 }

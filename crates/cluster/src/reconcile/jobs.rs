@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use natterjack_jetstream::meta::Assigned;
-use natterjack_raft::member::{ChangeError, NeedsSnapshot};
+use natterjack_raft::member::ChangeError;
 use natterjack_store::seeded;
 
 use super::plan::{Job, Step, next_step};
 use super::recovery::LocalCopy;
+use super::repair::repair;
 use super::{POLL_INTERVAL, cleanup, opening, recovery, snapshots};
 use crate::driver::group_servers;
 use crate::rpc::{self, ask, ask_all, confirm};
 use crate::runtime::{sleep, timeout};
-use crate::{Disposal, LocalReplica as _, Node, Notice, Task, leadership};
+use crate::{Disposal, LocalReplica as _, Node, Notice, Task};
 
 /// Timeout of one attempt at a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +36,16 @@ pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), S
             Disposal::Delete => node.close(group, Disposal::Delete).await,
             Disposal::SetAside => set_aside(node, group, &replica).await,
         },
-        Job::SetAside => set_aside(node, group, &replica).await,
+        Job::SetAside => {
+            let has_diverged = replica.member().is_some_and(|member| member.has_diverged());
+            if let Some(assigned) = node.meta().assigned(group).filter(|_| has_diverged) {
+                node.notify(Notice::Loss(
+                    &assigned,
+                    "it has continued without entries that a server had not synced when it lost power",
+                ));
+            }
+            set_aside(node, group, &replica).await;
+        }
         Job::Leave(assigned) => leave(node, &assigned, &replica).await?,
         Job::ChangeMembers(assigned) => change_members(node, &assigned, replica).await?,
         Job::InstallSnapshot => install_snapshot(node, group, &replica).await?,
@@ -165,43 +175,32 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
 
 async fn install_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
     if let Some(needed) = replica.needs_snapshot() {
-        snapshots::install(node, group, replica, needed).await?;
+        super::repair::restore_before_snapshot(node, group, replica).await;
+        snapshots::install(node, group, replica, needed, true).await?;
         sleep::<N::Rt>(SETTLE_DELAY).await;
     }
     Ok(())
 }
 
-/// Replaces a member whose log has failed. After a failed sync the member stays stopped until the server restarts.
+/// Replaces a member whose log has failed or was repaired. After a failed sync the member stays stopped until the server restarts.
 async fn restart<N: Node>(replica: &N::Replica) {
-    let is_due = replica
-        .drive(|driver, _, _| driver.member().has_failed() && driver.raft.log().log().failure().is_none());
+    let is_due = replica.drive(|driver, _, _| {
+        let member = driver.member();
+        (member.has_failed() || member.must_restart()) && driver.raft.log().log().failure().is_none()
+    });
     if is_due.await == Some(true)
         && let Some(member) = replica.suspend(None).await
     {
-        let ((account, name), why) = (replica.name(), member.status().failure.unwrap_or_default());
-        tracing::warn!("The replica of stream '{account} > {name}' rejoins its group after a failure: {why}");
+        let (account, name) = replica.name();
+        match member.status().failure {
+            Some(why) => tracing::warn!(
+                "The replica of stream '{account} > {name}' rejoins its group after a failure: {why}"
+            ),
+            None => tracing::info!(
+                "The replica of stream '{account} > {name}' rejoins its group with its repaired log"
+            ),
+        }
         replica.resume();
     }
     sleep::<N::Rt>(super::RETRY_DELAY).await;
-}
-
-/// Repairs a damaged or diverged replica with a snapshot from a peer, which replaces the first damaged message and all
-/// later ones. A leader transfers the leadership first.
-async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
-    sleep::<N::Rt>(SETTLE_DELAY).await;
-    let Some(member) = replica.member().filter(|_| replica.needs_repair()) else {
-        return Ok(());
-    };
-    if replica.is_leader() {
-        let transferred = leadership::transfer(&member, node.me(), &node.peers(), None).await;
-        return transferred.map_err(|_| "it has damaged messages, and no other server can lead it".into());
-    }
-    let (Some(leader), Some(at)) = (member.status().leader, member.applied_state().at) else {
-        return Ok(());
-    };
-    let (account, name) = replica.name();
-    tracing::warn!(
-        "Repairing the replica of stream '{account} > {name}' with a snapshot from another server"
-    );
-    snapshots::install(node, group, replica, NeedsSnapshot { leader, at: at.index }).await
 }

@@ -11,6 +11,7 @@ mod jobs;
 mod opening;
 mod plan;
 pub mod recovery;
+mod repair;
 pub(crate) mod snapshot_source;
 pub mod snapshots;
 
@@ -57,6 +58,8 @@ pub(crate) struct State {
     opening: Mutex<BTreeSet<u64>>,
     /// Offline servers that an operator has removed from a stream, by group.
     abandoned: Mutex<BTreeMap<u64, BTreeSet<ServerId>>>,
+    /// The number of messages without an intact copy that was last announced, by group.
+    announced_losses: Mutex<BTreeMap<u64, usize>>,
     uploads: snapshots::Uploads,
 }
 
@@ -110,7 +113,7 @@ impl Scheduler {
             Condition::Leaderless
         } else if replica.needs_snapshot().is_some() {
             Condition::NeedsSnapshot
-        } else if member.is_none_or(|member| member.has_failed()) {
+        } else if member.is_none_or(|member| member.has_failed() || member.must_restart()) {
             Condition::Stopped
         } else if replica.needs_repair() {
             Condition::Damaged
@@ -133,6 +136,10 @@ impl Scheduler {
             .collect();
         let stored: BTreeSet<u64> = node.stored().into_iter().collect();
         self.recover_at.retain(|group, _| stored.contains(group));
+        meta.reconciler
+            .announced_losses
+            .lock()
+            .retain(|group, _| stored.contains(group));
         meta.reconciler.abandoned.lock().retain(|group, servers| {
             servers.retain(|id| !online.contains(id));
             meta.assigned(*group).is_some() && !servers.is_empty()

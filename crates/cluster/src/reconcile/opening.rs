@@ -143,7 +143,7 @@ impl Opening {
         let has_lost_journal =
             !is_import && log.detect_data_loss(&applied_state, is_stored || self.may_have_lost_replica);
         // A disk restored from a backup may hold the only voter of a group that has since continued with other servers.
-        let is_behind = log.extent().last.map(|last| (last.term, last.index.0)) < self.longest;
+        let is_behind = log.log().last().map(|last| (last.term, last.index.0)) < self.longest;
         let may_be_outdated = is_stored && (self.is_reassigned || is_behind);
         if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &applied_state)?) {
             log.start_recovery();

@@ -18,7 +18,7 @@ pub(super) enum Condition {
     /// The stream has had no leader for a while, and an election may not be enough.
     Leaderless,
     NeedsSnapshot,
-    /// The member has failed, or did not start.
+    /// The member has failed, did not start, or must restart with its repaired log.
     Stopped,
     Damaged,
     Following,

@@ -37,6 +37,7 @@ pub enum LocalCopy {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a wire format")]
 pub struct ReplicaReport {
     /// Term and index of the last entry.
     last: Option<(u64, u64)>,
@@ -45,6 +46,12 @@ pub struct ReplicaReport {
     leads: bool,
     /// Whether the member may have lost entries that its peers rely on.
     is_recovering: bool,
+    /// Whether it still lacks entries before its last one.
+    #[serde(default)]
+    has_damaged_log: bool,
+    /// Whether it may have had entries after its last one.
+    #[serde(default)]
+    may_have_lost_end: bool,
     voters: Vec<BTreeSet<ServerId>>,
 }
 
@@ -81,6 +88,7 @@ impl Survey {
         let rank = |id: ServerId, copy: &ReplicaReport| {
             (
                 copy.last,
+                !copy.has_damaged_log,
                 copy.leads,
                 copy.members().is_voter(id),
                 !copy.is_recovering,
@@ -115,13 +123,30 @@ impl Survey {
         // If a voter's replica is missing, an entry may have been committed that no surveyed replica has. That requires
         // a new epoch.
         let has_all_voters = members.all().iter().all(|id| self.copies.contains_key(id));
-        if self.is_electable(best, copy, has_all_voters) {
+        if copy.has_damaged_log && has_all_voters {
+            // Its member repairs the log, or gives up the entries that nobody has.
+            Decision::Wait
+        } else if self.is_electable(best, copy, has_all_voters) {
             Decision::Elect(last)
         } else if current.any(|(id, other)| self.is_electable(*id, other, false)) {
             Decision::Wait
         } else {
             Decision::Promote(best, last)
         }
+    }
+
+    /// Whether server `id` has the longest log, and a quorum of its voters may have had a longer one.
+    fn may_have_lost_end(&self, id: ServerId, last: Position) -> bool {
+        let mut longest = self
+            .copies
+            .iter()
+            .filter(|(_, copy)| copy.last == Some((last.term, last.index.0)));
+        let is_unsure = |id| self.copies.get(&id).is_some_and(|copy| copy.may_have_lost_end);
+        longest.next().is_some_and(|(first, copy)| {
+            *first == id
+                && copy.members().voters.iter().flatten().count() > 1
+                && copy.members().has_quorum(is_unsure)
+        })
     }
 
     /// Whether a quorum would vote for `candidate` on server `id`.
@@ -173,6 +198,15 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
     match decision {
         Decision::Promote(server, last) if server == node.me() && !seeded::has("never-promoted") => {
             promote(node, &assigned, replica, &survey, last).await?
+        }
+        Decision::Elect(last) if survey.may_have_lost_end(node.me(), last) => {
+            let is_new = meta.reconciler.announced_losses.lock().insert(group, 0) != Some(0);
+            if is_new {
+                node.notify(Notice::Loss(
+                    &assigned,
+                    "most replicas have lost the end of their logs, or cannot tell",
+                ));
+            }
         }
         Decision::Recreate => {
             _ = ask_meta_leader(
@@ -323,6 +357,8 @@ pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<
         epoch: member.epoch(),
         leads: status.leads,
         is_recovering: status.doubts,
+        has_damaged_log: member.has_damaged_log(),
+        may_have_lost_end: member.may_have_lost_end(),
         voters: status.members.voters,
     }))
 }

@@ -1,5 +1,4 @@
-//! Catch-up by snapshot, for a replica that needs entries which the leader has purged, or that is damaged or has
-//! diverged.
+//! Catch-up by snapshot, for a replica that needs entries which the leader has purged, or that has diverged.
 //!
 //! The receiver drives the transfer:
 //!
@@ -8,7 +7,7 @@
 //! 2. The sender pins its state at one log index, and keeps that *upload* until it is fetched or has been idle for too
 //!    long. The stream keeps running.
 //! 3. The receiver fetches the head, and then the messages after its last intact one, chunk by chunk. A diverged
-//!    replica fetches all messages.
+//!    replica fetches all messages. If it has to discard any for that, it has first made sure that the sender can read them.
 //! 4. It saves a checkpoint and restarts its member, which catches up from the log.
 //!
 //! A snapshot from an earlier epoch is rejected. If the transfer fails after messages were modified, the replica stays
@@ -30,6 +29,7 @@ use natterjack_store::{Seq, Snapshot};
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::repair;
 use super::snapshot_source::{is_damaged, require_no_intact_peer};
 use crate::meta::META;
 use crate::runtime::{await_saved, random, timeout};
@@ -41,6 +41,8 @@ const UPLOADS_MAX: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an installation waits for the member to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const ENDED: &str = "the stream has stopped";
 
 /// Requests a new snapshot, or a chunk of one.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -174,7 +176,11 @@ impl Uploads {
 /// # Errors
 /// When this server cannot provide it.
 pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
-    let (meta, request) = (node.meta(), Request::decode(request).map_err(io::Error::other)?);
+    let (meta, bytes) = (node.meta(), request);
+    let request = Request::decode(bytes.clone()).map_err(io::Error::other)?;
+    if request.upload == repair::NO_UPLOAD {
+        return repair::answer(node, bytes).await;
+    }
     if request.upload == 0 {
         return Ok(start_upload(node, &request).await?.encode_to_vec().into());
     }
@@ -219,10 +225,11 @@ async fn start_upload<N: Node>(node: &N, request: &Request) -> io::Result<Upload
         messages: snapshot.messages,
         omits_damage,
     };
-    let started = meta
-        .reconciler
-        .uploads
-        .begin(random::<N::Rt>().max(1), upload, meta.uptime())?;
+    let started = meta.reconciler.uploads.begin(
+        random::<N::Rt>().clamp(1, repair::NO_UPLOAD - 1),
+        upload,
+        meta.uptime(),
+    )?;
     if omits_damage && let Some(assigned) = meta.assigned(group) {
         node.notify(Notice::DamageOmitted(&assigned));
     }
@@ -298,22 +305,78 @@ impl<'a, N: Node> Download<'a, N> {
     }
 }
 
-/// Installs a snapshot from a peer. If no peer can provide one, the replica resumes unchanged.
+/// Installs a snapshot from a peer. If no peer can provide one, the replica resumes unchanged. With `must_be_intact`, a damaged
+/// replica accepts none from a damaged peer.
 pub(super) async fn install<N: Node>(
     node: &N,
     group: u64,
     replica: &N::Replica,
     needed: NeedsSnapshot,
+    must_be_intact: bool,
 ) -> Result<(), String> {
+    let kept = Kept::of::<N>(replica).await.ok_or(ENDED)?;
+    if kept.discards_messages {
+        verify_source(node, group, needed, kept.have, kept.is_damaged && must_be_intact)
+            .await
+            .map_err(|error| format!("no snapshot is available: {error}"))?;
+    }
     let Some(member) = replica.suspend(Some(needed)).await else {
         return Ok(());
     };
     // A vote may be waiting for the disk space that the snapshot frees. The member reports no more events meanwhile, and
     // its successor waits for it.
     timeout::<N::Rt, _>(STOP_TIMEOUT, member.stop()).await;
-    let installed = fetch(node, group, replica, needed, &member).await;
+    let installed = fetch(node, group, replica, needed, &member, must_be_intact).await;
     replica.resume();
     installed
+}
+
+/// The messages that a replica keeps when it installs a snapshot.
+struct Kept {
+    /// The last one.
+    have: Seq,
+    discards_messages: bool,
+    is_damaged: bool,
+}
+
+impl Kept {
+    async fn of<N: Node>(replica: &N::Replica) -> Option<Self> {
+        let has_diverged = replica.has_diverged();
+        let kept = replica.drive(move |_, stream, _| {
+            let state = stream.store().state();
+            // An empty replica copies everything: its last sequence may come from an updated `first_seq`, not from messages.
+            let have = if state.msgs == 0 || has_diverged {
+                Seq::ZERO
+            } else {
+                snapshot::last_intact_seq(stream.store())
+            };
+            Self {
+                have,
+                discards_messages: state.msgs > 0 && have < state.last_seq,
+                is_damaged: state.lost_msgs > 0,
+            }
+        });
+        kept.await
+    }
+}
+
+/// Downloads the messages after `have` without storing them. The peer may have damage that it has not noticed, and this replica
+/// the only other copy.
+async fn verify_source<N: Node>(
+    node: &N,
+    group: u64,
+    needed: NeedsSnapshot,
+    have: Seq,
+    must_be_intact: bool,
+) -> io::Result<()> {
+    let (download, _) = Download::begin(node, group, needed, have, must_be_intact).await?;
+    let mut from = have.0 + 1;
+    while from != 0 {
+        from = Chunk::decode(download.chunk(from, true).await?)
+            .map_err(io::Error::other)?
+            .next;
+    }
+    Ok(())
 }
 
 async fn fetch<N: Node>(
@@ -322,21 +385,10 @@ async fn fetch<N: Node>(
     replica: &N::Replica,
     needed: NeedsSnapshot,
     member: &Member<N::Rt>,
+    must_be_intact: bool,
 ) -> Result<(), String> {
-    let ended = "the stream has stopped";
-    let state = replica.drive(|_, stream, _| {
-        let state = stream.store().state();
-        // An empty replica copies everything: its last sequence may come from an updated `first_seq`, not from messages.
-        let intact = if state.msgs == 0 {
-            Seq::ZERO
-        } else {
-            snapshot::last_intact_seq(stream.store())
-        };
-        (intact, state.lost_msgs > 0)
-    });
-    let (intact, is_damaged) = state.await.ok_or(ended)?;
-    let have = if replica.has_diverged() { Seq(0) } else { intact };
-    let started = Download::begin(node, group, needed, have, is_damaged).await;
+    let Kept { have, is_damaged, .. } = Kept::of::<N>(replica).await.ok_or(ENDED)?;
+    let started = Download::begin(node, group, needed, have, is_damaged && must_be_intact).await;
     let (download, head) = started.map_err(|error| format!("no snapshot is available: {error}"))?;
     let (_, applied_state, at) = head.read()?;
     let epoch = applied_state.at.map_or(0, |at| epoch_of(at.term));
@@ -357,7 +409,7 @@ async fn fetch<N: Node>(
         driver.begin_snapshot(stream, &first, at, have);
         stream.store().has_failed_write()
     });
-    let mut has_failed_write = trimmed.await.ok_or(ended)?;
+    let mut has_failed_write = trimmed.await.ok_or(ENDED)?;
     let mut from = have.0 + 1;
     while from != 0 {
         if has_failed_write {
@@ -371,13 +423,13 @@ async fn fetch<N: Node>(
             let added = driver.add_snapshot_messages(stream, runs);
             added.map(|()| stream.store().has_failed_write())
         });
-        has_failed_write = added.await.ok_or(ended)??;
+        has_failed_write = added.await.ok_or(ENDED)??;
         from = next;
     }
     replica
         .drive(move |driver, stream, now| driver.finish_snapshot(stream, &head, now))
         .await
-        .ok_or(ended)??;
+        .ok_or(ENDED)??;
     await_saved::<N::Rt, _>(|| replica.drive(|driver, stream, _| driver.save_snapshot(stream))).await?;
     node.notify(Notice::SnapshotInstalled(group));
     Ok(())

@@ -57,7 +57,7 @@ impl ReplicaHealth<'_> {
         })
     }
 
-    /// Account and name of a stream whose only replica is here and may have lost messages.
+    /// Account and name of a stream that may have lost messages which no other server has.
     pub fn stream_with_gap(self) -> Option<(String, String)> {
         let mut local = self.local_replicas.all().into_iter();
         let (group_id, _) = local.find(|(_, replica)| replica.stream.has_gap.load(Ordering::Relaxed))?;
@@ -73,7 +73,10 @@ impl ReplicaHealth<'_> {
             return;
         };
         let status = self.meta.status();
-        let has_meta_state = !status.doubts && status.lacks.is_none() && status.failure.is_none();
+        let has_meta_state = !status.doubts
+            && status.lacks.is_none()
+            && status.failure.is_none()
+            && !self.meta.member().has_lost_entries();
         // The meta state may be incomplete at start-up, so the catalog decides which replicas must be open.
         let mut stored = jetstream.stored_replicas().into_iter();
         let are_all_open =

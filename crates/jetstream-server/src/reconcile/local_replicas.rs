@@ -113,7 +113,7 @@ impl OpenReplica {
             && stream.state.lock().lost.is_none()
             && stream.needed_snapshot().is_none()
             // Raft is stopped while a replica is suspended, so its recovery state is unknown.
-            && stream.member().is_some_and(|member| !member.is_recovering())
+            && stream.member().is_some_and(|member| !member.is_recovering() && !member.has_unsaved_repair() && !member.has_lost_entries())
     }
 
     /// Whether the replica's state differs from that of the majority.

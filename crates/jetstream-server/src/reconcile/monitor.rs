@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use natterjack_cluster::Node as _;
+use natterjack_cluster::Notice;
 use natterjack_cluster::assignment::responder_for_move;
 use natterjack_cluster::membership::quorum::responder;
 use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
+use natterjack_store::Health;
 use parking_lot::Mutex;
 
 use super::local_replicas::OpenReplica;
@@ -40,6 +42,7 @@ impl Monitor {
             let (account, name) = (&replica.account.account.name, &replica.stream.name);
             tracing::info!("The replica of stream '{account} > {name}' finished recovery and votes again");
         }
+        Self::announce_lost_entries(node);
         if let Some(leader) = self.take_new_leader(&node.meta) {
             advisories::meta_elected(node, &jetstream, leader);
         }
@@ -51,6 +54,31 @@ impl Monitor {
         node.leadership().hand_over_lost_hub_streams().await;
         if node.peers.should_not_lead() {
             node.leadership().hand_over_all().await;
+        }
+    }
+
+    /// Announces the streams whose logs have given up damaged entries.
+    fn announce_lost_entries(node: &ClusterNode) {
+        // Skip the scan, which may cover thousands of groups, while the store is intact.
+        if !node
+            .jetstream()
+            .is_ok_and(|jetstream| matches!(jetstream.health(), Health::Damaged(_)))
+        {
+            return;
+        }
+        for (group, replica) in node.local_replicas.all() {
+            if replica
+                .stream
+                .member()
+                .is_some_and(|member| member.has_lost_entries())
+                && let Some(assigned) = node.meta.assigned(group)
+                && !replica.stream.has_gap.swap(true, Ordering::Relaxed)
+            {
+                node.notify(Notice::Loss(
+                    &assigned,
+                    "entries of its log are damaged on all replicas",
+                ));
+            }
         }
     }
 

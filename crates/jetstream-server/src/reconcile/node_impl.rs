@@ -91,6 +91,14 @@ impl Node for ClusterNode {
                 tracing::error!("Stream '{account} > {name}' may lose data: {reason}");
                 advisories::data_lost(self, assigned, reason);
             }
+            Notice::Loss(assigned, reason) => {
+                tracing::error!(
+                    "Stream '{} > {}' may have lost data: {reason}",
+                    assigned.account,
+                    assigned.config.name
+                );
+                advisories::data_lost(self, assigned, reason);
+            }
             Notice::SnapshotInstalled(group) => self.local_replicas.mark_repaired(group),
             Notice::RepairFailed(group) => self.local_replicas.delay_repair(group),
             // `poll` publishes the advisories about new leaders.
@@ -141,6 +149,11 @@ impl Node for ClusterNode {
             Service::Snapshots => Topic::Snapshot,
         };
         Box::pin(self.peers.request(to, PeerRequest { topic, body }))
+    }
+
+    fn exchange_claims(&self, servers: BTreeSet<ServerId>) -> Option<u64> {
+        self.peers.set_claims(servers);
+        self.peers.take_foreign_claim()
     }
 
     fn is_rescuing(&self) -> bool {

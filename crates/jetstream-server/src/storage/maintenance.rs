@@ -61,7 +61,7 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
             node.meta.save_if_due(clock::wall());
         }
         jetstream.request_upkeep();
-        let is_hung = jetstream.store.writing_for() > HANG_THRESHOLD;
+        let is_hung = jetstream.is_hung();
         if let Some(peers) = jetstream.host.peers() {
             peers.set_disk_state(jetstream.health() == Health::Full, is_hung);
         }
@@ -75,6 +75,12 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
 }
 
 impl JetStream {
+    /// Whether a write to the journal has been waiting for the disk for too long.
+    #[must_use]
+    pub fn is_hung(&self) -> bool {
+        self.store.writing_for() > HANG_THRESHOLD
+    }
+
     /// Schedules upkeep for the streams that the store names, since even an idle stream's upkeep can free space for
     /// others.
     fn request_upkeep(&self) {

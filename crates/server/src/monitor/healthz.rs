@@ -53,6 +53,7 @@ fn check_store(jetstream: &JetStream, is_liveness: bool) -> Result<(), Unhealthy
         // Kubernetes restarts a server that fails its probes, endlessly if it fails at startup. That frees no disk
         // space and repairs no damage.
         Health::Full | Health::Damaged(_) if is_liveness => return Ok(()),
+        Health::Ok if jetstream.is_hung() && !is_liveness => "JetStream storage hangs".to_owned(),
         Health::Ok => return Ok(()),
         Health::Poisoned(reason) => format!(
             "JetStream accepts no more writes: {}",

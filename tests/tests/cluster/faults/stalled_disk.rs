@@ -97,6 +97,11 @@ fn a_leader_whose_disk_hangs_hands_over() -> Outcome {
             Ok((has_said && leader.is_some_and(|leader| leader != name)).then_some(()))
         })
         .await?;
+        let health = hung.page("/healthz").await?;
+        assert!(
+            health.contains("503") && health.contains("JetStream storage hangs"),
+            "{health}"
+        );
         fill(&hung.jetstream().await?, "S", 3..=4).await?;
         rig.disks[rig.leader].resume()?;
         eventually("three whole replicas", SOON, || async {

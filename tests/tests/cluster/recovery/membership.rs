@@ -129,6 +129,19 @@ fn the_store_of_an_earlier_bootstrap_is_kept_apart() -> Outcome {
 }
 
 #[test]
+fn a_removed_server_may_be_destroyed_at_once() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, ACCOUNTS).await?;
+        let leaving = create(&servers, 1).await?[0];
+        let other = (leaving + 1) % 3;
+        remove(&servers[other], leaving).await?;
+        servers[leaving].kill().await?;
+        assert_ne!(holders(&servers[other], 1).await?, [leaving]);
+        continues(&servers[other]).await
+    })
+}
+
+#[test]
 fn removing_the_target_of_a_move_keeps_the_stream() -> Outcome {
     run_within(LIMIT, async {
         // The frozen target has to count as online until the move has begun.

@@ -2,6 +2,7 @@
 
 mod copies;
 mod damaged_sender;
+mod disks;
 mod membership;
 pub(crate) mod repairs;
 pub(crate) mod rescue;

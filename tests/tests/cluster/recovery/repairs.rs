@@ -21,7 +21,7 @@ pub(crate) fn jetstream_folder(server: &Server) -> PathBuf {
     server.dir().join("store/jetstream")
 }
 
-async fn make(server: &Server, name: &str, storage: &str) -> Outcome {
+pub(super) async fn make(server: &Server, name: &str, storage: &str) -> Outcome {
     let config = json!({"name": name, "num_replicas": 3, "storage": storage}).to_string();
     let made = patient::api(&server.client().await?, &format!("STREAM.CREATE.{name}"), &config).await?;
     assert!(made.get("error").is_none(), "{made}");
@@ -29,7 +29,7 @@ async fn make(server: &Server, name: &str, storage: &str) -> Outcome {
 }
 
 /// State of the only stream of `server` itself; null without one.
-async fn state(server: &Server) -> Outcome<Value> {
+pub(super) async fn state(server: &Server) -> Outcome<Value> {
     let page = server.page("/jsz?streams=true").await?;
     let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
     let page: Value = serde_json::from_str(page)?;
@@ -214,11 +214,11 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
         );
         servers[damaged].restart().await?;
         says(&servers[damaged], "found damage: stream '$G > S': ").await?;
-        says(
-            &servers[damaged],
-            "Repairing the replica of stream '$G > S' with a snapshot from another server",
-        )
-        .await?;
+        says(&servers[damaged], "JetStream finished repair").await?;
+        assert!(
+            !servers[damaged].log()?.contains("snapshot"),
+            "only the damaged messages are fetched"
+        );
         has(&servers[damaged], 1000).await
     })
 }

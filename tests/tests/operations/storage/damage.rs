@@ -2,7 +2,7 @@
 //! Never damages more than one place at a time.
 
 use async_nats::jetstream::stream::{Config, Stream};
-use natterjack_tests::{Outcome, Server, api, eventually, finish, is_original, server_binary};
+use natterjack_tests::{Outcome, Server, api, eventually, finish, is_original, server_binary, snapshot};
 use serde_json::Value;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -116,6 +116,11 @@ async fn a_flipped_bit_costs_one_message_and_is_reported() -> Outcome {
     .await?;
     let stream = server.jetstream().await?.get_stream("S").await?;
     look(&server, &stream, &[7]).await?;
+    let backup = snapshot(&server.client().await?)
+        .await
+        .err()
+        .map(|error| error.to_string());
+    assert_eq!(backup.as_deref(), Some("it ended with 500"));
     let metrics = server.page("/metrics").await?;
     let lines = [
         "natterjack_stream_lost_messages{account=\"$G\",stream=\"S\"} 1",

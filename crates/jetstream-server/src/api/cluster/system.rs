@@ -39,7 +39,9 @@ const CLUSTER_CALLS: [&str; 4] = [
 /// Prefix of calls about whole accounts.
 const ACCOUNT_PREFIX: &str = "ACCOUNT.";
 
-#[derive(Debug)]
+const REMOVE_RESPONSE: &str = "meta_server_remove_response";
+
+#[derive(Debug, Clone)]
 struct SystemRequest {
     /// Subject without the API prefix.
     suffix: String,
@@ -229,13 +231,14 @@ impl SystemApiTask {
                 };
                 ("meta_leader_stepdown_response", result)
             }
-            "SERVER.REMOVE" => {
-                let result = match self.named_server(node, request, "JSApiMetaServerRemoveRequest") {
-                    Ok(server) => remove_server(&**node, server).await,
-                    Err(error) => Err(error),
-                };
-                ("meta_server_remove_response", result)
-            }
+            "SERVER.REMOVE" => match self.named_server(node, request, "JSApiMetaServerRemoveRequest") {
+                Ok(server) if node.peers.is_online(server) => {
+                    self.spawn_removal(node, request, server);
+                    return true;
+                }
+                Ok(server) => (REMOVE_RESPONSE, remove_server(&**node, server).await),
+                Err(error) => (REMOVE_RESPONSE, Err(error)),
+            },
             "SERVER.EVACUATE" => {
                 let result = match self.named_server(node, request, "JSApiMetaServerEvacuateRequest") {
                     Ok(server) => evacuate(&**node, server).await,
@@ -257,6 +260,24 @@ impl SystemApiTask {
                 _ => return false,
             },
         };
+        self.respond_with(request, kind, result);
+        true
+    }
+
+    /// Removes a running server in a separate task, since its streams may take long to move.
+    fn spawn_removal(&self, node: &Arc<ClusterNode>, request: &SystemRequest, server: u64) {
+        let (node, request) = (Arc::clone(node), request.clone());
+        let mut task = Self {
+            jetstream: Arc::clone(&self.jetstream),
+            outbox: self.outbox.sibling(),
+        };
+        tokio::spawn(async move {
+            task.respond_with(&request, REMOVE_RESPONSE, remove_server(&*node, server).await);
+            task.outbox.dispatcher.flush();
+        });
+    }
+
+    fn respond_with(&mut self, request: &SystemRequest, kind: &str, result: Result<(), ApiError>) {
         match result {
             Ok(()) => {
                 let mut out = Vec::new();
@@ -265,7 +286,6 @@ impl SystemApiTask {
             }
             Err(error) => self.respond_error(request, audit::EMPTY_CLIENT, kind, &error),
         }
-        true
     }
 
     /// Moves a stream or cancels its move, and relays the response of the stream's leader.

@@ -1,0 +1,137 @@
+//! Removes a server from the cluster. Streams wait for a member that is offline, but not for a removed one. So a running
+//! server stays a member until the others have its data, and may be stopped at any time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_raft::member::{Members, ServerId};
+
+use crate::assignment::moves;
+use crate::node::Node;
+use crate::rpc::{self, ask, ask_leader};
+use crate::runtime::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a stream may be without a leader, and so unable to move.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// On the meta leader, removes `server` from the cluster. If it is online, that waits until its streams have moved.
+///
+/// # Errors
+/// 10202 while another change is in progress, or if a later request takes this one over. 10008 when this server loses the
+/// leadership, and 10075 if a stream cannot move. The server is then still a member.
+pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
+    let meta = node.meta();
+    if node.is_online(server) {
+        let turn = Turn::take(node, server)?;
+        moves::evacuate(node, server).await?;
+        let streams: Vec<Arc<Assigned>> = meta.read(|registry| registry.streams().cloned().collect());
+        for assigned in streams {
+            await_move(&turn, server, assigned.group).await?;
+        }
+        let _applied = ask(
+            node,
+            server,
+            &rpc::AwaitApplied {
+                index: meta.applied(),
+            },
+        )
+        .await;
+    }
+    let Members {
+        mut voters,
+        mut learners,
+    } = meta.status().members;
+    let mut voters = voters.pop().unwrap_or_default();
+    voters.remove(&server);
+    learners.remove(&server);
+    meta.membership.lock().removed.insert(server, meta.uptime());
+    let rest = Members {
+        voters: vec![voters],
+        learners,
+    };
+    if meta.member().change_members(&rest).await.is_err() {
+        meta.membership.lock().removed.remove(&server);
+        return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
+    }
+    let _may_be_offline = ask(node, server, &rpc::Removed).await;
+    Ok(())
+}
+
+/// The right to wait for a server's streams. Two servers that leave at once would move their streams to each other.
+struct Turn<'a, N: Node> {
+    node: &'a N,
+    number: u64,
+}
+
+impl<'a, N: Node> Turn<'a, N> {
+    fn take(node: &'a N, server: ServerId) -> Result<Self, ApiError> {
+        let (leaving, number) = &mut node.meta().membership.lock().leaving;
+        if *leaving.get_or_insert(server) != server {
+            return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
+        }
+        *number += 1;
+        Ok(Self {
+            node,
+            number: *number,
+        })
+    }
+
+    fn check(&self) -> Result<(), ApiError> {
+        let meta = self.node.meta();
+        if meta.membership.lock().leaving.1 != self.number {
+            return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
+        }
+        meta.is_leader().then_some(()).ok_or(errors::CLUSTER_NOT_AVAIL)
+    }
+}
+
+impl<N: Node> Drop for Turn<'_, N> {
+    fn drop(&mut self) {
+        let (leaving, number) = &mut self.node.meta().membership.lock().leaving;
+        leaving.take_if(|_| *number == self.number);
+    }
+}
+
+/// Waits until `server` has no replica of `group`. It deletes that once the stream has continued without it.
+async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -> Result<(), ApiError> {
+    let (node, meta) = (turn.node, turn.node.meta());
+    let mut led_at = meta.uptime();
+    while let Some(assigned) = meta.assigned(group) {
+        turn.check()?;
+        let why = if assigned.members.contains(&server) {
+            let Err(error) = moves::move_elsewhere(node, &assigned, server).await else {
+                continue;
+            };
+            error.description
+        } else if ask(node, server, &rpc::Stores { group }).await == Some(false) {
+            break;
+        } else if !node.is_online(server) {
+            "the server has stopped".into()
+        } else if meta.uptime() > led_at + LEADERLESS_TIMEOUT {
+            "it has no leader".into()
+        } else {
+            if ask_leader(node, &assigned, &rpc::Voters { group })
+                .await
+                .is_some()
+            {
+                led_at = meta.uptime();
+            }
+            sleep::<N::Rt>(POLL_INTERVAL).await;
+            continue;
+        };
+        let (account, name) = (&assigned.account, &assigned.config.name);
+        let text = format!(
+            "{}: stream '{account} > {name}' cannot move: {why}",
+            errors::PEER_REMAP.description
+        );
+        tracing::warn!("A server is not removed: {text}");
+        return Err(ApiError {
+            description: text.into(),
+            ..errors::PEER_REMAP
+        });
+    }
+    Ok(())
+}

@@ -2,6 +2,7 @@
 //! the unsynced ones.
 
 mod catalog;
+mod damage;
 mod log;
 
 use std::collections::BTreeMap;
@@ -13,12 +14,12 @@ use std::time::Duration;
 
 use natterjack_raft::member::{Done, ServerId, Vote};
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk, Stale};
-use natterjack_store::{Disk, Health, Store, StoreOptions};
+use natterjack_store::{Health, Store, StoreOptions};
 use parking_lot::Mutex;
 
 use self::catalog::Catalog;
 pub(crate) use self::catalog::stream_options;
-pub(crate) use self::log::Identity;
+pub(crate) use self::log::{Identity, last_entry};
 use crate::checks::Checks;
 use crate::time::{random, sleep, spawn, us};
 
@@ -183,6 +184,7 @@ impl ServerDisk {
         let mut state = self.state.lock();
         state.latency = None;
         state.disk.set_faults(Faults::default());
+        state.disk.refuse_opening(None);
     }
 
     /// Makes the next sync fail. Whether its data is durable stays undefined.
@@ -230,46 +232,6 @@ impl ServerDisk {
         let store = state.store.take();
         drop(state);
         drop(store);
-    }
-
-    /// Damages one file while the power is off, by flipping a bit or removing the file. Returns a description.
-    pub(crate) fn damage(&self) -> String {
-        self.state.lock().is_faulty = true;
-        let disk = self.state.lock().disk.clone();
-        let files: Vec<(PathBuf, usize)> = disk.files().into_iter().filter(|(_, len)| *len > 0).collect();
-        if files.is_empty() {
-            return "nothing".into();
-        }
-        let (path, len) = &files[usize::try_from(random(files.len() as u64)).unwrap_or(0)];
-        if random(3) == 0 {
-            let removed = disk.remove(path);
-            let synced = path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
-            return format!("{} removed {:?}", path.display(), removed.and(synced).is_ok());
-        }
-        let byte = usize::try_from(random(*len as u64)).unwrap_or(0);
-        disk.flip(path, byte, 3);
-        format!("{} flipped at {byte} of {len}", path.display())
-    }
-
-    /// Removes the newest file of the journal, while the power is off.
-    pub(crate) fn lose_newest_journal_file(&self) {
-        self.state.lock().is_faulty = true;
-        let disk = self.state.lock().disk.clone();
-        if let Some(path) = self.files("jnl").pop() {
-            let removed = disk.remove(&path);
-            let synced = path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
-            self.checks
-                .record(removed.and(synced).map_err(|error| error.to_string()));
-        }
-    }
-
-    /// Flips a bit in one of the first messages of the oldest segment, while the power is off.
-    pub(crate) fn damage_oldest_segment(&self) {
-        self.state.lock().is_faulty = true;
-        if let Some(path) = self.files("dat").first() {
-            let byte = usize::try_from(300 + random(500)).unwrap_or(0);
-            self.state.lock().disk.flip(path, byte, 3);
-        }
     }
 
     /// Schedules the pending writes to complete after the disk's latency.

@@ -1,6 +1,8 @@
 //! Drills: scripted faults that random ones almost never line up. Each runs on five servers, with one stream of three replicas under
 //! load. The usual checks judge it, and random faults follow.
 
+mod disks;
+
 use std::time::Duration;
 
 use natterjack_cluster::LocalReplica as _;
@@ -41,9 +43,19 @@ pub enum Drill {
     DamagedDeletion,
     /// The stream is rescued from the laggard, while the others continue behind a partition. Then they return.
     Rescue,
+    /// The two servers with the last messages crash, and each loses a different one from its journal.
+    DamagedLogs,
+    /// Each replica loses different messages from its segments.
+    DamagedSegments,
+    /// All replicas restart, and cannot open their files for a while.
+    Unreadable,
+    /// A follower forgets entries that it has acknowledged, and continues with the laggard. Then the leader returns.
+    ForgottenEntries,
+    /// Most servers start on new disks and form a cluster, before the others return.
+    NewDisks,
 }
 
-const ALL: [Drill; 8] = [
+const ALL: [Drill; 13] = [
     Drill::LostDisk,
     Drill::LostJournalFile,
     Drill::LostLeader,
@@ -52,6 +64,11 @@ const ALL: [Drill; 8] = [
     Drill::Snapshot,
     Drill::DamagedDeletion,
     Drill::Rescue,
+    Drill::DamagedLogs,
+    Drill::DamagedSegments,
+    Drill::Unreadable,
+    Drill::ForgottenEntries,
+    Drill::NewDisks,
 ];
 
 impl Drill {
@@ -94,6 +111,11 @@ impl Drill {
             Self::Snapshot => group.force_snapshot().await,
             Self::DamagedDeletion => group.delete_damaged().await,
             Self::Rescue => group.rescue().await,
+            Self::DamagedLogs => group.damage_logs().await,
+            Self::DamagedSegments => group.damage_segments().await,
+            Self::Unreadable => group.refuse_opening().await,
+            Self::ForgottenEntries => group.forget_entries().await,
+            Self::NewDisks => group.replace_most_disks().await,
         }
         for id in world.ids() {
             world.start(id).await;
@@ -257,7 +279,7 @@ impl<'a> Group<'a> {
         }
         sleep(ms(1_000)).await;
         self.world.stop(self.laggard, true);
-        self.world.checks().digests.lock().damage(self.laggard);
+        self.world.checks().digests.lock().damage([self.laggard]);
         self.world.disk(self.laggard).damage_oldest_segment();
         self.delete_some();
         self.world.start(self.laggard).await;

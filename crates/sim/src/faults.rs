@@ -276,7 +276,7 @@ fn damage(world: &World, id: ServerId, outages: &mut Outages) {
         return;
     }
     outages.damaged = Some((id, now()));
-    world.checks().digests.lock().damage(id);
+    world.checks().digests.lock().damage([id]);
     if chance(20) {
         world.checks().trace(format_args!("{id} reads stale data"));
         return world.disk(id).read_stale();

@@ -262,6 +262,41 @@ pub const MUTANTS: &[Mutant] = &[
         "damaged messages leave with 0 bytes",
     ),
     drilled(
+        "damaged-log-dropped",
+        Drill::DamagedLogs,
+        "a damaged log is cut back to its checkpoint",
+    ),
+    drilled(
+        "repair-by-snapshot",
+        Drill::DamagedSegments,
+        "damaged messages are replaced only from an undamaged replica",
+    ),
+    drilled(
+        "unreadable-is-missing",
+        Drill::Unreadable,
+        "a file that cannot be opened counts as gone",
+    ),
+    drilled(
+        "open-unrepeatable",
+        Drill::Unreadable,
+        "a group that has failed to open cannot be opened again",
+    ),
+    drilled(
+        "divergence-ignored",
+        Drill::ForgottenEntries,
+        "a replica takes a leader's entries for the other ones that it has applied",
+    ),
+    drilled(
+        "empty-cluster-kept",
+        Drill::NewDisks,
+        "a new cluster without streams shuts out the servers with the data",
+    ),
+    detected(
+        "delivery-uncommitted",
+        50,
+        "a message is delivered before the log has the delivery",
+    ),
+    drilled(
         "epochs-mixed",
         Drill::Rescue,
         "an abandoned replica joins the promoted one",

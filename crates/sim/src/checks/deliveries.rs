@@ -1,4 +1,5 @@
-//! No message is redelivered after the consumer has confirmed its ack, and none is skipped. Source: "double ack" and
+//! No message is redelivered after the consumer has confirmed its ack, and none is skipped. No delivery has the count of
+//! an earlier one, whoever leads. Source: "double ack" and
 //! explicit acknowledgement (docs.nats.io, "Consumers").
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,8 @@ type Key = (u64, String);
 #[derive(Debug, Default)]
 struct Consumer {
     delivered: BTreeSet<u64>,
+    /// The sequence and the count of each delivery.
+    counted: BTreeSet<(u64, u64)>,
     /// Acknowledgements that clients sent.
     sent: BTreeSet<u64>,
     /// For each confirmed ack, the progress of the server that confirmed it.
@@ -67,6 +70,17 @@ impl Deliveries {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Records that a server delivers `seq` for the `count`th time.
+    pub(crate) fn counted(&mut self, stream: u64, name: &str, seq: u64, count: u64) -> CheckResult {
+        let consumer = self.consumer(stream, name);
+        if consumer.counted.insert((seq, count)) || consumer.may_repeat {
+            return Ok(());
+        }
+        Err(format!(
+            "stream {stream}: consumer {name} makes delivery {count} of {seq} twice"
+        ))
     }
 
     /// Records that a client acknowledges `seq`.

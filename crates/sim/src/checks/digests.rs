@@ -12,13 +12,13 @@ use super::CheckResult;
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     seen: BTreeMap<(u64, LogIndex), (u64, ServerId)>,
-    /// The server whose disk was damaged. Its replicas may differ until they are repaired.
-    damaged: Option<ServerId>,
+    /// The servers whose disks were damaged last. Their replicas may differ until they are repaired.
+    damaged: Vec<ServerId>,
 }
 
 impl Digests {
-    pub(crate) fn damage(&mut self, server: ServerId) {
-        self.damaged = Some(server);
+    pub(crate) fn damage(&mut self, servers: impl Into<Vec<ServerId>>) {
+        self.damaged = servers.into();
     }
 
     pub(crate) fn forget_after(&mut self, group: u64, kept: LogIndex) {
@@ -27,7 +27,7 @@ impl Digests {
 
     /// Records the `digest` of `server`'s state after it has applied `group`'s log up to `at`.
     pub(crate) fn applied(&mut self, group: u64, at: LogIndex, digest: u64, server: ServerId) -> CheckResult {
-        if self.damaged == Some(server) {
+        if self.damaged.contains(&server) {
             return Ok(());
         }
         let (first, other) = *self.seen.entry((group, at)).or_insert((digest, server));

@@ -96,6 +96,11 @@ impl Messages {
         self.0.get(&stream_id).map_or(0, |stream| stream.pub_acks)
     }
 
+    /// The id of the first message from `seq` on.
+    pub(crate) fn id_from(&self, stream_id: u64, seq: u64) -> Option<String> {
+        Some(self.0.get(&stream_id)?.by_seq.range(seq..).next()?.1.clone())
+    }
+
     /// Picks an acknowledged message by `random`.
     pub(crate) fn pick(&self, stream_id: u64, random: u64) -> Option<u64> {
         let all = &self.0.get(&stream_id)?.acknowledged;

@@ -20,13 +20,21 @@ pub(crate) struct Identity {
     pub(crate) stream: u64,
 }
 
+/// The last entry of `log`, even if earlier ones are damaged.
+pub(crate) fn last_entry(log: &JournalLog) -> Option<Position> {
+    log.log().last().map(|last| Position {
+        term: last.term,
+        index: last.index,
+    })
+}
+
 impl ServerDisk {
     pub(crate) fn storage(&self, identity: Identity, log: Arc<JournalLog>) -> Arc<dyn LogStorage> {
         self.schedule_write();
         self.checks
             .syncs
             .lock()
-            .record(identity.group, self.me, log.extent().last);
+            .record(identity.group, self.me, last_entry(&log));
         Arc::new(CheckedLog {
             identity,
             log,
@@ -115,6 +123,10 @@ impl LogStorage for CheckedLog {
         }
         self.log.vote(vote, self.disk.guard_completion(done));
         self.disk.schedule_write();
+    }
+
+    fn journal(&self) -> Option<&JournalLog> {
+        Some(&self.log)
     }
 
     fn doubts(&self) -> bool {

@@ -10,7 +10,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use natterjack_cluster::driver::{Network, Registration, is_stream};
 use natterjack_cluster::membership::identity;
 use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses};
-use natterjack_cluster::{LEVEL_RECOVERY, Peer};
+use natterjack_cluster::{LEVEL_REPAIR, Peer};
 use natterjack_raft::member::{
     AppliedState, Channel, ElectionAction, Elections, Inbox, JournalLog, Liveness, ServerId, Start, Transport,
 };
@@ -31,6 +31,7 @@ const CALL_TIMEOUT: Duration = ms(12_000);
 pub(super) struct Heartbeat {
     pub(super) cluster_id: u64,
     pub(super) is_removed: bool,
+    pub(super) claims: Arc<BTreeSet<ServerId>>,
     leads: Arc<[u64]>,
 }
 
@@ -57,6 +58,7 @@ pub(super) struct State {
     pub(super) heartbeat: Heartbeat,
     pub(super) lost: BTreeSet<ServerId>,
     pub(super) rescue_until: Duration,
+    pub(super) foreign_claim: Option<u64>,
     known: BTreeMap<ServerId, KnownServer>,
     tasks: Vec<AbortHandle>,
     members: Vec<Member>,
@@ -114,7 +116,7 @@ impl Links {
             is_online: known.is_online(),
             last_seen: now() - known.liveness.at,
             has_jetstream: !known.heartbeat.is_removed,
-            level: LEVEL_RECOVERY,
+            level: LEVEL_REPAIR,
             ..Peer::default()
         };
         state.known.iter().map(peer).collect()
@@ -228,6 +230,12 @@ impl Links {
                 )
             });
             let mut state = self.state.lock();
+            if let Some((_, heartbeat)) = &heartbeat
+                && identity::conflict(heartbeat.cluster_id, state.heartbeat.cluster_id)
+                && heartbeat.claims.contains(&self.me)
+            {
+                state.foreign_claim = Some(heartbeat.cluster_id);
+            }
             if let Some((incarnation, heartbeat)) = heartbeat.filter(|(_, heartbeat)| {
                 !identity::conflict(heartbeat.cluster_id, state.heartbeat.cluster_id)
             }) {

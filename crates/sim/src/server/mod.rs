@@ -210,6 +210,9 @@ impl Node for Server {
                     .replica(group)
                     .map(|replica| replica.with(|replica, _| replica.repair_at = now() + ms(2_000)))
             }
+            Notice::Loss(assigned, why) => {
+                checks.trace(format_args!("{} reports a loss: {why}", assigned.config.name))
+            }
             Notice::Unassigned(_) | Notice::DamageOmitted(_) | Notice::SnapshotInstalled(_) => {}
         }
     }
@@ -242,6 +245,12 @@ impl Node for Server {
         Box::pin(self.links.call(to, move |server| async move {
             server.answer(from, service, body).await
         }))
+    }
+
+    fn exchange_claims(&self, servers: BTreeSet<ServerId>) -> Option<u64> {
+        let mut state = self.links.state.lock();
+        state.heartbeat.claims = Arc::new(servers);
+        state.foreign_claim.take()
     }
 
     fn is_rescuing(&self) -> bool {

@@ -47,6 +47,12 @@ impl Effects for Outbox {
                     .lock()
                     .delivered(self.stream, &name, seq, self.progress_of(&name));
             self.checks.record_for_stream(self.stream, delivered);
+            let is_new = self
+                .checks
+                .deliveries
+                .lock()
+                .counted(self.stream, &name, seq, ack.delivered);
+            self.checks.record_for_stream(self.stream, is_new);
             let (subject, progress) = (delivery.message.subject(), self.progress_of(&name));
             let ordered =
                 self.checks

@@ -109,9 +109,7 @@ fn load(links: &Links, opening: &Opening, identity: Identity) -> io::Result<Load
     ));
     disk.set_durable(
         group,
-        extent
-            .last
-            .or_else(|| disk.durable(group).map(|_| Position::default())),
+        crate::disk::last_entry(&loaded.log).or_else(|| disk.durable(group).map(|_| Position::default())),
     );
     if !is_recovering {
         let found = checks.votes.lock().check_at_start((key, links.me), extent.vote);
@@ -139,6 +137,7 @@ impl ReplicaHandle {
         let (sender, mut calls) = unbounded_channel();
         let (inbox, events) = (Inbox(sender.clone()), Inbox(sender));
         let sink: Sink = Arc::new(move |event| events.call(|replica, now| replica.on_event(event, now)));
+        group.commit_deliveries_first();
         let driver = ReplicaDriver::new(
             RaftDriver::start(network, log, applied_state, sink).await?,
             &mut group,

@@ -9,6 +9,7 @@ use crate::pace;
 use crate::server::ClientMessage;
 use crate::streams::{Kind, Spec, consumer};
 use crate::time::{chance, ms, now, random, sleep, timeout, us};
+use crate::variant::Variant;
 use crate::world::World;
 
 /// Parses the sequence of a successful PubAck.
@@ -26,7 +27,11 @@ async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option
         format!("s{}.{}", spec.id, random(8)),
         format!("pub.{}.{id}", spec.id),
     );
-    let headers = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n");
+    let padding = match world.variant() {
+        Variant::Linked => format!("Padding: {}\r\n", "x".repeat(1100)),
+        _ => String::new(),
+    };
+    let headers = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n{padding}\r\n");
     let message = Incoming {
         subject: subject.as_bytes(),
         reply: Some(reply.as_bytes()),

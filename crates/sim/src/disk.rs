@@ -14,20 +14,27 @@ use std::time::Duration;
 
 use natterjack_raft::member::{Done, ServerId, Vote};
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk, Stale};
-use natterjack_store::{Health, Store, StoreOptions};
+use natterjack_store::{Cipher, Encryption, Health, Key, Store, StoreOptions};
 use parking_lot::Mutex;
 
 use self::catalog::Catalog;
-pub(crate) use self::catalog::stream_options;
+
 pub(crate) use self::log::{Identity, last_entry};
 use crate::checks::Checks;
 use crate::time::{random, sleep, spawn, us};
+use crate::variant::Variant;
 
 const ROOT: &str = "/store";
 
 /// Small files and segments, so that a run of a few seconds creates many of them.
-fn options() -> StoreOptions {
+fn options(variant: Variant) -> StoreOptions {
+    let encryption = (variant == Variant::Encrypted).then(|| Encryption {
+        key: Key::new("simulated"),
+        previous: None,
+        cipher: Cipher::default(),
+    });
     StoreOptions {
+        encryption,
         journal_file_bytes: 64 * 1024,
         journal_files_max: 2,
         reserve_bytes: 4 * 1024,
@@ -43,6 +50,8 @@ struct State {
     generation: u64,
     /// Duration of a write, or `None` for a random one.
     latency: Option<Duration>,
+    /// Size of the disk while it is full, bytes.
+    capacity: Option<u64>,
     /// Whether writes are waiting for the next step of the store.
     has_pending_writes: bool,
     is_writing: bool,
@@ -62,6 +71,7 @@ pub(crate) struct Image(SimDisk, Catalog);
 #[derive(Clone)]
 pub(crate) struct ServerDisk {
     me: ServerId,
+    variant: Variant,
     state: Arc<Mutex<State>>,
     checks: Arc<Checks>,
 }
@@ -75,12 +85,13 @@ impl fmt::Debug for ServerDisk {
 }
 
 impl ServerDisk {
-    pub(crate) fn new(me: ServerId, checks: &Arc<Checks>) -> Self {
+    pub(crate) fn new(me: ServerId, variant: Variant, checks: &Arc<Checks>) -> Self {
         let state = State {
             disk: SimDisk::default(),
             store: None,
             generation: 0,
             latency: None,
+            capacity: None,
             has_pending_writes: false,
             is_writing: false,
             is_faulty: false,
@@ -89,6 +100,7 @@ impl ServerDisk {
         };
         Self {
             me,
+            variant,
             state: Arc::new(Mutex::new(state)),
             checks: Arc::clone(checks),
         }
@@ -103,8 +115,14 @@ impl ServerDisk {
         if let Some(store) = &state.store {
             return Ok(store.clone());
         }
+        if let capacity @ Some(_) = state.capacity {
+            state.disk.set_faults(Faults {
+                capacity,
+                ..Faults::default()
+            });
+        }
         let disk = Arc::new(state.disk.clone());
-        let store = Store::open_stepped(disk, Path::new(ROOT), &options())?;
+        let store = Store::open_stepped(disk, Path::new(ROOT), &options(self.variant))?;
         state.catalog.release_removed(&store);
         state.store = Some(store.clone());
         Ok(store)
@@ -122,6 +140,14 @@ impl ServerDisk {
                     .record(Err(format!("{found} on a disk without damage")));
             }
         }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.state
+            .lock()
+            .store
+            .as_ref()
+            .is_some_and(|store| store.health() == Health::Full)
     }
 
     pub(crate) fn is_faulty(&self) -> bool {
@@ -179,10 +205,21 @@ impl ServerDisk {
         self.state.lock().latency = Some(latency);
     }
 
+    /// Leaves only `free` bytes, also after a restart.
+    pub(crate) fn fill(&self, free: u64) {
+        let mut state = self.state.lock();
+        let capacity = Some(state.disk.used() + free);
+        state.capacity = capacity;
+        state.disk.set_faults(Faults {
+            capacity,
+            ..Faults::default()
+        });
+    }
+
     /// Ends all faults of the disk.
     pub(crate) fn repair(&self) {
         let mut state = self.state.lock();
-        state.latency = None;
+        (state.latency, state.capacity) = (None, None);
         state.disk.set_faults(Faults::default());
         state.disk.refuse_opening(None);
     }

@@ -53,9 +53,11 @@ pub enum Drill {
     ForgottenEntries,
     /// Most servers start on new disks and form a cluster, before the others return.
     NewDisks,
+    /// Each replica loses all copies of a different message, and every server one of its small files.
+    DamagedEverywhere,
 }
 
-const ALL: [Drill; 13] = [
+const ALL: [Drill; 14] = [
     Drill::LostDisk,
     Drill::LostJournalFile,
     Drill::LostLeader,
@@ -69,6 +71,7 @@ const ALL: [Drill; 13] = [
     Drill::Unreadable,
     Drill::ForgottenEntries,
     Drill::NewDisks,
+    Drill::DamagedEverywhere,
 ];
 
 impl Drill {
@@ -116,6 +119,7 @@ impl Drill {
             Self::Unreadable => group.refuse_opening().await,
             Self::ForgottenEntries => group.forget_entries().await,
             Self::NewDisks => group.replace_most_disks().await,
+            Self::DamagedEverywhere => group.damage_everywhere().await,
         }
         for id in world.ids() {
             world.start(id).await;

@@ -13,6 +13,7 @@ use crate::operator::Operator;
 use crate::pace::Pace;
 use crate::streams::OWN_GROUP;
 use crate::time::{chance, ms, now, pick, random, sleep};
+use crate::variant::Variant;
 use crate::world::World;
 
 /// Time after which a server that checks its messages has found all damage.
@@ -55,6 +56,9 @@ enum Fault {
     TransferLeadership,
     Damage,
     FailSync,
+    FullDisk,
+    /// A running server cannot open files.
+    RefuseOpening,
 }
 
 const ALL: [Fault; 12] = [
@@ -162,6 +166,14 @@ pub(crate) async fn inject_faults(world: &World, operator: &mut Operator, time: 
     if has_absences() || chance(25) {
         kinds.push(Fault::LongOutage);
     }
+    if world.variant() == Variant::FullDisks {
+        kinds.extend([
+            Fault::FullDisk,
+            Fault::FullDisk,
+            Fault::FullDisk,
+            Fault::RefuseOpening,
+        ]);
+    }
     // Damage is skipped unless the other servers are intact, so it needs more draws.
     if chance(25) {
         kinds.extend([Fault::Damage; 5]);
@@ -213,6 +225,13 @@ async fn inject(world: &World, fault: Fault, outages: &mut Outages) {
         Fault::MoveConsumer => _ = move_consumer(world),
         Fault::TransferLeadership => _ = transfer_leadership(world, id),
         Fault::Damage => damage(world, id, outages),
+        Fault::FullDisk => {
+            let servers = if chance(25) { world.ids() } else { vec![id] };
+            servers
+                .into_iter()
+                .for_each(|id| world.disk(id).fill(random(2) * random(100_000)));
+        }
+        Fault::RefuseOpening => world.disk(id).refuse_opening(),
         Fault::FailSync => {
             world.disk(id).fail_sync();
             outages.failed_syncs.insert(id);

@@ -10,6 +10,7 @@ use natterjack_cluster::{LocalReplica as _, Node as _};
 use natterjack_raft::member::ServerId;
 
 use crate::checks::CheckResult;
+use crate::operator::are_deleted;
 use crate::streams::{Kind, Spec};
 use crate::time::{ms, now};
 use crate::world::World;
@@ -50,6 +51,8 @@ pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()>
     is_published.store(true, Ordering::Relaxed);
     let is_done = || {
         is_drained(world)
+            .and_then(|()| are_deleted(world))
+            .and_then(|()| have_expired(world))
             .and_then(|()| is_settled(world))
             .and_then(|()| agree(world))
     };
@@ -172,6 +175,15 @@ pub(crate) fn is_settled(world: &World) -> CheckResult {
         )?;
     }
     Ok(())
+}
+
+fn have_expired(world: &World) -> CheckResult {
+    let expiring = world.streams().iter().filter(|spec| spec.expires);
+    let mut replicas = expiring.flat_map(|spec| world.replicas(spec.id));
+    require(
+        replicas.all(|(_, replica)| replica.messages() == 0),
+        "messages do not expire",
+    )
 }
 
 fn agree(world: &World) -> CheckResult {

@@ -18,6 +18,7 @@ mod run;
 mod server;
 mod streams;
 mod time;
+mod variant;
 mod world;
 
 pub use drills::Drill;

@@ -16,10 +16,11 @@ use crate::drills::Drill;
 use crate::faults::{inject_faults, interrupt_elections, long_absence, move_consumer};
 use crate::healing::{await_check, heal, is_settled};
 use crate::logs;
-use crate::operator::{Operator, clean_up, create_stream, rebuild_clusters};
+use crate::operator::{Operator, clean_up, create_and_delete, create_stream, rebuild_clusters};
 use crate::pace::Pace;
 use crate::streams::{Kind, Spec};
 use crate::time::{chance, ms, pick, spawn};
+use crate::variant::Variant;
 use crate::world::World;
 
 /// Duration of the fault phase.
@@ -106,7 +107,8 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     }
 }
 
-fn choose_streams(is_operated: bool, is_ordered: bool, is_drill: bool) -> Vec<Spec> {
+fn choose_streams(seed: u64, is_operated: bool) -> Vec<Spec> {
+    let (is_ordered, is_drill) = (seed % 8 == 2, Drill::of(seed).is_some());
     let kinds = [Kind::Plain, Kind::Limited, Kind::WorkQueue, Kind::Interest];
     let mut chosen: Vec<Kind> = kinds.into_iter().filter(|_| chance(35)).collect();
     if is_drill {
@@ -120,14 +122,16 @@ fn choose_streams(is_operated: bool, is_ordered: bool, is_drill: bool) -> Vec<Sp
         replicas: pick([1, 1, 2, 3, 3, 3, 5]).filter(|_| is_operated).unwrap_or(3),
         is_imported: is_operated && kind == Kind::Plain && chance(40),
         is_ordered,
+        expires: Variant::of(seed) == Variant::Expiring,
     };
     (1..).zip(chosen).map(spec).collect()
 }
 
 async fn simulate(checks: Arc<Checks>, pace: Pace, seed: u64) {
     let is_operated = !seed.is_multiple_of(4);
-    let streams = choose_streams(is_operated, seed % 8 == 2, Drill::of(seed).is_some());
-    let world = World::new(streams, &checks);
+    let streams = choose_streams(seed, is_operated);
+    let world = World::new(streams, Variant::of(seed), &checks);
+    checks.trace(format_args!("variant: {:?}", world.variant()));
     let operator = if is_operated {
         Operator::busy(&world)
     } else {
@@ -172,6 +176,9 @@ async fn run_scenario(
         world.checks().trace(format_args!("{spec:?}"));
         let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
         world.checks().messages.lock().limit(spec.id, limit);
+        if spec.expires {
+            world.checks().messages.lock().record_purge(spec.id, u64::MAX);
+        }
         if spec.is_ordered {
             world.checks().order.lock().watch(spec.id);
         }
@@ -184,6 +191,9 @@ async fn run_scenario(
         if matches!(spec.kind, Kind::Limited | Kind::Plain) {
             spawn(cleaner(world.clone(), *spec, is_over()));
         }
+    }
+    if world.variant() == Variant::Deletions {
+        spawn(create_and_delete(world.clone(), is_over()));
     }
     if chance(40) {
         move_consumer(world);

@@ -28,6 +28,9 @@ pub(crate) const OWN_GROUP: &str = "own";
 /// `max_msgs` of the limited stream.
 pub(crate) const LIMIT: u64 = 150;
 
+/// `max_age` of a stream whose messages expire.
+const MAX_AGE_NS: i64 = 3_000_000_000;
+
 /// The specification of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spec {
@@ -40,9 +43,23 @@ pub(crate) struct Spec {
     pub(crate) is_imported: bool,
     /// Whether its consumers have order per subject and dead letters.
     pub(crate) is_ordered: bool,
+    /// Whether its messages expire.
+    pub(crate) expires: bool,
 }
 
 impl Spec {
+    /// A stream with three replicas that keeps all messages.
+    pub(crate) const fn plain(id: u64) -> Self {
+        Self {
+            id,
+            kind: Kind::Plain,
+            replicas: 3,
+            is_imported: false,
+            is_ordered: false,
+            expires: false,
+        }
+    }
+
     pub(crate) fn name(&self) -> String {
         format!("S{}", self.id)
     }
@@ -73,8 +90,11 @@ impl Spec {
             Ok(Create::New(checked)) => checked,
             Ok(Create::Existing) | Err(_) => config,
         };
+        // Set after the check, which would shorten the duplicate window that publishers rely on.
+        let max_age = Nanos(if self.expires { MAX_AGE_NS } else { 0 });
         StreamConfig {
             num_replicas: self.replicas,
+            max_age,
             ..checked
         }
     }

@@ -19,6 +19,7 @@ use crate::network::Network;
 use crate::server::{ClientMessage, ReplicaHandle, Server, SimReplica};
 use crate::streams::{ACCOUNT, Spec};
 use crate::time::{ms, now, pick, random, sleep, spawn};
+use crate::variant::Variant;
 
 /// Wall clock of a server.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,6 +56,7 @@ struct Shared {
     servers: Mutex<BTreeMap<ServerId, Arc<Server>>>,
     clocks: Mutex<BTreeMap<ServerId, Clock>>,
     streams: Vec<Spec>,
+    variant: Variant,
     /// The last assignment in the trace.
     traced: Mutex<u64>,
     clients: Mutex<BTreeMap<String, Client>>,
@@ -67,10 +69,11 @@ struct Shared {
 pub(crate) struct World(Arc<Shared>);
 
 impl World {
-    pub(crate) fn new(streams: Vec<Spec>, checks: &Arc<Checks>) -> Self {
+    pub(crate) fn new(streams: Vec<Spec>, variant: Variant, checks: &Arc<Checks>) -> Self {
         Self(Arc::new(Shared {
             checks: Arc::clone(checks),
             streams,
+            variant,
             ..Shared::default()
         }))
     }
@@ -85,6 +88,10 @@ impl World {
 
     pub(crate) fn streams(&self) -> &[Spec] {
         &self.0.streams
+    }
+
+    pub(crate) fn variant(&self) -> Variant {
+        self.0.variant
     }
 
     pub(crate) fn lull(&self) -> &Mutex<Range<Duration>> {
@@ -103,7 +110,7 @@ impl World {
             was_removed: false,
             was_evacuated: false,
         };
-        machines.insert(id, (machine, ServerDisk::new(id, self.checks())));
+        machines.insert(id, (machine, ServerDisk::new(id, self.variant(), self.checks())));
         self.checks()
             .trace(format_args!("{id} is added to cluster {cluster}"));
         id

@@ -16,6 +16,8 @@ pub(crate) struct Copies {
     /// The last committed entry without content of each group, and the group's key in the log checks.
     without_content: BTreeMap<u64, (Position, u64)>,
     pub(crate) forfeited: BTreeSet<u64>,
+    /// Streams that are deleted and created again, so that no rule on content applies.
+    pub(crate) transient: BTreeSet<u64>,
     /// Pairs of a stream and a server that the operator removed from it while the server may have been offline.
     pub(crate) abandoned: BTreeSet<(u64, ServerId)>,
 }
@@ -95,6 +97,9 @@ impl World {
 
     /// Checks that server `id` may delete its replica of `group`. This also applies to abandoned replicas.
     pub(crate) fn check_deletion(&self, id: ServerId, stream: u64, group: u64) {
+        if self.checks().copies.lock().transient.contains(&stream) {
+            return;
+        }
         let is_current = self
             .checks()
             .copies

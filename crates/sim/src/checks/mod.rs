@@ -71,7 +71,8 @@ impl Checks {
 
     /// Whether the operator has destroyed or given up every complete copy of a stream.
     pub(crate) fn is_forfeited(&self, stream: u64) -> bool {
-        self.copies.lock().forfeited.contains(&stream)
+        let copies = self.copies.lock();
+        copies.forfeited.contains(&stream) || copies.transient.contains(&stream)
     }
 
     /// Whether an invariant was violated, so that the run can end.

@@ -16,6 +16,7 @@ use natterjack_store::{
 
 use super::ServerDisk;
 use crate::streams::{ACCOUNT, Spec, names};
+use crate::variant::Variant;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
@@ -36,14 +37,26 @@ impl Catalog {
     }
 }
 
-pub(crate) fn stream_options() -> StreamOptions {
-    StreamOptions {
-        segment_bytes: 16 * 1024,
-        ..StreamOptions::default()
-    }
-}
-
 impl ServerDisk {
+    pub(crate) fn stream_options(&self) -> StreamOptions {
+        // A journal file is linked only into a segment of at least half its size.
+        let kib = if self.variant == Variant::Linked { 64 } else { 16 };
+        StreamOptions {
+            segment_bytes: kib * 1024,
+            ..StreamOptions::default()
+        }
+    }
+
+    /// Whether this disk has the log of a replica or consumer of `stream`.
+    pub(crate) fn has_logs_of(&self, stream: u64) -> bool {
+        self.state
+            .lock()
+            .catalog
+            .groups
+            .values()
+            .any(|(_, of, _)| *of == stream)
+    }
+
     /// Groups of streams with a replica.
     pub(crate) fn replicas(&self) -> Vec<u64> {
         self.state
@@ -129,7 +142,7 @@ impl ServerDisk {
     /// Writes a stream with these messages into the store of a stopped server, as `natterjack import` does.
     pub(crate) fn import(&self, spec: &Spec, ids: &[String], now: Now) -> io::Result<()> {
         let (store, local, config, created) = (self.store()?, self.next_id(), spec.config(), GoTime(1));
-        let (_log, messages) = store.create_stream(local, &stream_options())?;
+        let (_log, messages) = store.create_stream(local, &self.stream_options())?;
         let mut group = StreamGroup::new(config.clone(), created, messages, names(&config));
         let (mut batch, subject, index) = (BatchBuilder::default(), format!("s{}.old", spec.id), LogIndex(1));
         for (seq, id) in (1..).zip(ids) {

@@ -52,8 +52,18 @@ impl ServerDisk {
 
     /// Damages one file. Returns a description.
     pub(crate) fn damage(&self) -> String {
+        self.damage_one_of(|_| true)
+    }
+
+    /// Damages a file that has neither messages nor log entries.
+    pub(crate) fn damage_small_file(&self) -> String {
+        self.damage_one_of(|path| path.extension().is_none_or(|kind| kind != "dat" && kind != "jnl"))
+    }
+
+    fn damage_one_of(&self, is_wanted: impl Fn(&Path) -> bool) -> String {
         let disk = self.faulty();
-        let files: Vec<(PathBuf, usize)> = disk.files().into_iter().filter(|(_, len)| *len > 0).collect();
+        let mut files: Vec<(PathBuf, usize)> = disk.files();
+        files.retain(|(path, len)| *len > 0 && is_wanted(path));
         if files.is_empty() {
             return "nothing".into();
         }

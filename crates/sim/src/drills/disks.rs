@@ -58,7 +58,27 @@ impl Group<'_> {
             self.world.stop(id, true);
             self.damage_message(id, "dat", n * quarter);
         }
-        for id in self.servers() {
+        self.await_repair().await;
+    }
+
+    pub(super) async fn damage_everywhere(&self) {
+        let (world, quarter) = (self.world, self.last_seq() / 4);
+        world.checks().digests.lock().damage(self.servers());
+        for id in world.ids() {
+            world.stop(id, true);
+            let damage = world.disk(id).damage_small_file();
+            world.checks().trace(format_args!("{id}: {damage}"));
+        }
+        for (n, id) in (1..).zip(self.servers()) {
+            for extension in ["dat", "jnl"] {
+                self.damage_message(id, extension, n * quarter);
+            }
+        }
+        self.await_repair().await;
+    }
+
+    async fn await_repair(&self) {
+        for id in self.world.ids() {
             self.world.start(id).await;
         }
         sleep(ELECTION_TIME).await;

@@ -10,7 +10,7 @@ use crate::clients::publisher;
 use crate::disk::Image;
 use crate::faults::Outages;
 use crate::healing::is_settled;
-use crate::streams::{Kind, Spec};
+use crate::streams::Spec;
 use crate::time::{chance, ms, now, pick, random, sleep, spawn};
 use crate::world::World;
 
@@ -140,13 +140,7 @@ pub(super) async fn wrong_volumes(world: &World, outages: &mut Outages) {
         .await;
     let end = now() + ms(4_000);
     for id in 100..102 {
-        let spec = Spec {
-            id,
-            kind: Kind::Plain,
-            replicas: 3,
-            is_imported: false,
-            is_ordered: false,
-        };
+        let spec = Spec::plain(id);
         create_stream(world, &spec).await;
         spawn(publisher(world.clone(), spec, 0, move || now() > end));
     }

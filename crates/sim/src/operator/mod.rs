@@ -1,11 +1,13 @@
 //! An operator who changes the cluster at any moment, also in the middle of faults and of earlier changes.
 
+mod deletions;
 mod disks;
 mod requests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub(crate) use deletions::{are_deleted, create_and_delete};
 pub(crate) use disks::may_lose_disk;
 use natterjack_raft::member::ServerId;
 pub(crate) use requests::create_stream;

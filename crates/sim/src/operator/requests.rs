@@ -16,7 +16,7 @@ use crate::streams::{ACCOUNT, Spec};
 use crate::time::pick;
 use crate::world::World;
 
-fn request<F: Future<Output: Debug> + Send + 'static>(
+pub(super) fn request<F: Future<Output: Debug> + Send + 'static>(
     world: &World,
     description: String,
     run: impl FnOnce(Arc<Server>) -> F,

@@ -127,8 +127,9 @@ impl SimReplica {
             });
         }
         for key in wanted {
-            if !self.groups.drivers.contains_key(&key) {
-                let _has_failed_disk = self.start_group(key);
+            if !self.groups.drivers.contains_key(&key) && self.start_group(key).is_err() {
+                self.groups.drivers.remove(&key);
+                self.groups.is_stale = true;
             }
         }
     }

@@ -179,7 +179,7 @@ impl Node for Server {
     }
 
     fn can_write(&self) -> bool {
-        true
+        !self.disk.is_full()
     }
 
     fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T {

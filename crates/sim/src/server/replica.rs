@@ -25,7 +25,7 @@ use super::links::Links;
 use super::output::{Outbox, text};
 use crate::checks::deliveries::Progress;
 use crate::checks::messages::Content;
-use crate::disk::{Identity, stream_options};
+use crate::disk::Identity;
 use crate::faults::has_absences;
 use crate::streams::{ACCOUNT, id_of, names};
 use crate::time::{self, chance, ms, random};
@@ -93,7 +93,11 @@ fn load(links: &Links, opening: &Opening, identity: Identity) -> io::Result<Load
     );
     let source = source.unwrap_or_else(|| Source::New(disk.next_id()));
     disk.record(group, source.id(), stream, assigned.created);
-    let (log, messages) = opening.open_files(&disk.store()?, source, &stream_options())?;
+    let opened = opening.open_files(&disk.store()?, source, &disk.stream_options());
+    if opened.is_err() && matches!(source, Source::New(_)) {
+        disk.remove(group);
+    }
+    let (log, messages) = opened?;
     disk.check_health();
     let loaded = opening.load(
         source,

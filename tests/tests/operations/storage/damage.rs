@@ -73,6 +73,8 @@ async fn look(server: &Server, stream: &Stream, lost: &[u64]) -> Outcome {
         .unwrap_or_default();
     assert_eq!(named, lost, "{info}");
     assert_eq!(info["state"]["messages"], MESSAGES);
+    let backup = snapshot(&client).await.err().map(|error| error.to_string());
+    assert_eq!(backup.as_deref(), lost.first().map(|_| "it ended with 500"));
     Ok(())
 }
 
@@ -116,11 +118,7 @@ async fn a_flipped_bit_costs_one_message_and_is_reported() -> Outcome {
     .await?;
     let stream = server.jetstream().await?.get_stream("S").await?;
     look(&server, &stream, &[7]).await?;
-    let backup = snapshot(&server.client().await?)
-        .await
-        .err()
-        .map(|error| error.to_string());
-    assert_eq!(backup.as_deref(), Some("it ended with 500"));
+
     let metrics = server.page("/metrics").await?;
     let lines = [
         "natterjack_stream_lost_messages{account=\"$G\",stream=\"S\"} 1",

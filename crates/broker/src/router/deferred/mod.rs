@@ -340,6 +340,7 @@ mod tests {
     use super::*;
     use crate::router::sub::Service;
 
+    #[derive(Debug)]
     struct Leader;
 
     impl Service for Leader {

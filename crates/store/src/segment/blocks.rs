@@ -87,7 +87,16 @@ impl Blocks {
     pub(crate) fn is_block_file(content: &[u8]) -> bool {
         let start = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
         let first = content.get(start..).and_then(BlockHeader::read);
-        content.starts_with(&BLOCKS_MAGIC) || first.is_some()
+        if content.starts_with(&BLOCKS_MAGIC) || first.is_some() {
+            return true;
+        }
+        if content.starts_with(&super::MAGIC) || super::linked::header_in(content).is_some() {
+            return false;
+        }
+        // Its start is damaged. A message may contain blocks, but those would not end the file.
+        find(content)
+            .last()
+            .is_some_and(|(at, head)| at + head.stride() as u64 >= content.len() as u64)
     }
 
     /// Opens a file with this content.

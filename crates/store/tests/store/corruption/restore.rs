@@ -8,9 +8,9 @@
 use std::path::PathBuf;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
-use natterjack_store::{Batch, Disk, IgnoreRemoved, Limits, MsgStore, Seq};
+use natterjack_store::{Batch, Disk, IgnoreRemoved, Limits, MsgStore, Seq, StreamOptions};
 
-use super::unreadable::{MESSAGES, append, intact, open, open_stream, written};
+use super::unreadable::{MESSAGES, STREAM, append, intact, open, open_stream, written};
 
 const SECOND_NS: i64 = 1_000_000_000;
 
@@ -61,6 +61,29 @@ fn copies_replace_damaged_messages_and_a_crash_loses_no_other() {
             );
         }
     }
+}
+
+#[test]
+fn a_compressed_segment_without_its_start_loses_only_the_first_block() {
+    let disk = SimDisk::default();
+    let store = open(&disk).unwrap();
+    let (log, mut messages) = store.create_stream(STREAM, &StreamOptions::default()).unwrap();
+    messages.set_compression(true);
+    for _ in 0..3 {
+        // Each checkpoint ends a block.
+        append(&store, &log, messages.as_mut(), "s", 1);
+        messages.checkpoint(log.last_index(), b"owner".as_slice().into());
+        store.step();
+        messages.upkeep(1);
+    }
+    let file = disk.open_existing(&segments(&disk)[0]).unwrap();
+    file.write_at(&mut [std::io::IoSlice::new(&[0; 64])], 0).unwrap();
+    let store = open(&disk.crash(disk.operations(), Crash::Keep)).unwrap();
+    let (_, messages) = open_stream(&store).unwrap();
+    assert_eq!(
+        [1, 2, 3].map(|seq| messages.load(Seq(seq)).is_ok()),
+        [false, true, true]
+    );
 }
 
 #[test]

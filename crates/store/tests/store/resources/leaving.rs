@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, IgnoreRemoved, Log, LogIndex, MsgStore,
+    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, IgnoreRemoved, Limits, Log, LogIndex, MsgStore,
     NewRecord, Seq, Storage, Store, StoreOptions, StreamOptions, accounted,
 };
 
@@ -136,7 +136,12 @@ fn a_replica_counts_right_again_once_damage_is_replaced() {
         let damaged = (1..=MESSAGES).find(|seq| log.load(Seq(*seq)).is_err()).unwrap();
         let mut have = damaged - 1;
         if is_removed {
-            // Nobody knows what it counted for: limits may take too much from now on.
+            let limits = Limits {
+                max_bytes: Some(u64::MAX),
+                ..Limits::default()
+            };
+            log.set_limits(limits, &mut IgnoreRemoved);
+            // Nobody knows what it counted for: that limit may take too much from now on.
             assert!(log.remove(Seq(damaged), false, &mut IgnoreRemoved));
             assert_eq!(log.lost(1), [Seq(0)]);
             have = 0;

@@ -328,7 +328,7 @@ impl StreamGroup {
         if self.stream.config.deny_delete {
             return Err(errors::stream_msg_delete_failed("message delete not permitted"));
         }
-        if self.stream.store.load(Seq(seq)).is_err() {
+        if !crate::stream::is_stored(self.stream.store.as_ref(), Seq(seq)) {
             return Err(self.missing_message_error(seq));
         }
         Ok(())

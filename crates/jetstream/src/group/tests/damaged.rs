@@ -47,6 +47,15 @@ fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
 }
 
 #[test]
+fn a_damaged_message_can_be_deleted() {
+    let (mut world, _) = damaged(1, 0);
+    assert_eq!(world.group.check_delete(2), Ok(()));
+    world.command(crate::Command::Delete { seq: 2, erase: true });
+    let state = world.group.store().state();
+    assert_eq!((state.msgs, state.lost_msgs), (2, 0));
+}
+
+#[test]
 fn deliveries_and_redeliveries_wait_a_minute_for_a_repair() {
     for delivered in [1, 3] {
         let (mut world, id) = damaged(3, delivered);

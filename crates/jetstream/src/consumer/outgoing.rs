@@ -204,7 +204,7 @@ impl super::Consumers {
             .for_each(|id| self.abandon_deliveries_of(id, fx));
     }
 
-    fn abandon_deliveries_of(&mut self, id: u32, fx: &mut dyn Effects) {
+    pub(super) fn abandon_deliveries_of(&mut self, id: u32, fx: &mut dyn Effects) {
         match self.slots.get_mut(&id) {
             Some(consumer) => self
                 .outgoing

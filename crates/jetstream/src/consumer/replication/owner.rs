@@ -234,6 +234,10 @@ impl Consumers {
 
     /// Stops serving a consumer and drops its live state. Its pull requests end with the status `line`.
     pub(crate) fn stop_serving(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
+        if line == LEADERSHIP_CHANGE {
+            // If the consumer returns, its next barrier would release them.
+            self.abandon_deliveries_of(id, fx);
+        }
         if let Some(consumer) = self.slots.get_mut(&id) {
             consumer.end_all(line, true, &mut self.outgoing.gate(id, false, fx));
         }

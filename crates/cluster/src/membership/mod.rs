@@ -101,10 +101,11 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
                 tracing::warn!("Failed to install a snapshot of the meta state: {why}");
                 sleep::<N::Rt>(Duration::from_secs(1)).await;
             }
-        } else if meta.member().must_restart() {
+        } else if meta.needs_restart() {
             if let Err(why) = meta.restart_member().await {
-                tracing::warn!("Failed to rejoin the meta group with the repaired log: {why}");
+                tracing::warn!("Failed to rejoin the meta group: {why}");
             }
+            sleep::<N::Rt>(Duration::from_secs(1)).await;
         } else if meta.member().has_damaged_log() {
             // Its members may be among the hidden entries, so it proposes no bootstrap.
         } else if status.members.all().is_empty() {

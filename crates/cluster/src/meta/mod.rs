@@ -185,11 +185,12 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     pub(crate) async fn give_way(&self, node: &impl Node, cluster_id: u64) -> io::Result<()> {
         let old = {
             let (mut state, mut driver) = (self.state.lock(), self.driver.lock());
-            *state = State::default();
+            state.step_down();
             driver.detach()
         };
         old.stop().await;
         self.log.erase().await?;
+        *self.state.lock() = State::default();
         self.set_applied(LogIndex(0));
         self.started_without_log.store(true, Ordering::Relaxed);
         self.has_reached_leader.store(false, Ordering::Relaxed);
@@ -199,6 +200,16 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let restart = self.driver.lock().restart(AppliedState::default());
         let started = restart.await;
         self.driver.lock().install(started)
+    }
+
+    /// Whether the log was repaired, or the member has stopped for a cause that may pass. A failed sync does not.
+    pub(crate) fn needs_restart(&self) -> bool {
+        let member = self.member();
+        let has_stopped = member.has_failed() || !self.driver.lock().is_attached();
+        let is_final = self.has_stopped.load(Ordering::Acquire)
+            || self.unreadable().is_some()
+            || self.log.log().failure().is_some();
+        (member.must_restart() || has_stopped) && !is_final
     }
 
     /// Replaces the member with one that starts from the applied state.

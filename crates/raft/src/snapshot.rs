@@ -197,8 +197,14 @@ pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
     } else {
         &head.gone
     };
+    // A search does not find damaged messages.
+    let damaged = store.lost(usize::MAX);
     for run in deleted.chunks_exact(2) {
         let end = run[0].saturating_add(run[1]);
+        let [from, to] = [run[0], end].map(|bound| damaged.partition_point(|seq| seq.0 < bound));
+        for seq in &damaged[from..to] {
+            store.remove(*seq, false, &mut IgnoreRemoved);
+        }
         while let Some(seq) = store.next(&all, Seq(run[0])).map(|message| message.seq()) {
             if seq.0 >= end {
                 break;

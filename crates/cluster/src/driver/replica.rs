@@ -19,6 +19,7 @@ use natterjack_raft::{Checkpoints, Member, Replica};
 use natterjack_store::{EntryBody, LogId, LogIndex, Seq, seeded};
 
 use super::{RaftDriver, Restart, Started};
+use crate::reconcile::snapshot_source::would_omit;
 use crate::runtime::{AsyncRuntime, ServerRuntime};
 
 /// Bytes of log that are retained for an offline member, however small the stream is.
@@ -233,7 +234,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         have: Seq,
         must_be_intact: bool,
     ) -> Option<Pinned> {
-        if self.is_suspended() || must_be_intact && group.store().state().lost_msgs > 0 {
+        if self.is_suspended() || must_be_intact && would_omit(group.store(), have) {
             return None;
         }
         snapshot::pin(group, &self.member().applied_state(), have)

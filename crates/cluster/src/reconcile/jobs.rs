@@ -80,6 +80,7 @@ pub(super) async fn set_aside<N: Node>(node: &N, group: u64, replica: &N::Replic
     tracing::info!(
         "Closing the replica of stream '{account} > {name}' with {messages} messages: the stream has continued without it"
     );
+    node.meta().reconciler.set_aside.lock().insert(group);
     node.close(group, Disposal::SetAside).await;
 }
 
@@ -175,8 +176,7 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
 
 async fn install_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
     if let Some(needed) = replica.needs_snapshot() {
-        super::repair::restore_before_snapshot(node, group, replica).await;
-        snapshots::install(node, group, replica, needed, true).await?;
+        snapshots::install(node, group, replica, needed, snapshots::Purpose::CatchUp).await?;
         sleep::<N::Rt>(SETTLE_DELAY).await;
     }
     Ok(())

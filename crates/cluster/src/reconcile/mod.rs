@@ -58,6 +58,8 @@ pub(crate) struct State {
     opening: Mutex<BTreeSet<u64>>,
     /// Offline servers that an operator has removed from a stream, by group.
     abandoned: Mutex<BTreeMap<u64, BTreeSet<ServerId>>>,
+    /// Groups whose replica this server has set aside. The next one has lost its vote and its entries.
+    set_aside: Mutex<BTreeSet<u64>>,
     /// The number of messages without an intact copy that was last announced, by group.
     announced_losses: Mutex<BTreeMap<u64, usize>>,
     uploads: snapshots::Uploads,
@@ -140,6 +142,10 @@ impl Scheduler {
             .announced_losses
             .lock()
             .retain(|group, _| stored.contains(group));
+        meta.reconciler
+            .set_aside
+            .lock()
+            .retain(|group| meta.assigned(*group).is_some());
         meta.reconciler.abandoned.lock().retain(|group, servers| {
             servers.retain(|id| !online.contains(id));
             meta.assigned(*group).is_some() && !servers.is_empty()

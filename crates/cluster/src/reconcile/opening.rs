@@ -233,9 +233,12 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
     opened
 }
 
-/// Whether this server may have had the replica before its disk was replaced, or restored from a backup.
+/// Whether this server may have had the replica before its disk was replaced, or restored from a backup, or has set it aside.
 fn may_have_lost(node: &impl Node, assigned: &Assigned) -> bool {
     let meta = node.meta();
+    if meta.reconciler.set_aside.lock().contains(&assigned.group) {
+        return true;
+    }
     let age_ns = u128::try_from(node.wall_clock().0.saturating_sub(assigned.created.0));
     let is_older = age_ns.is_ok_and(|age_ns| age_ns > meta.uptime().as_nanos());
     meta.may_predate_start(assigned.placed) && (is_older || meta.started_without_log.load(Ordering::Relaxed))

@@ -47,10 +47,10 @@ pub struct ReplicaReport {
     /// Whether the member may have lost entries that its peers rely on.
     is_recovering: bool,
     /// Whether it still lacks entries before its last one.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_damaged_log: bool,
     /// Whether it may have had entries after its last one.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_have_lost_end: bool,
     voters: Vec<BTreeSet<ServerId>>,
 }

@@ -326,32 +326,9 @@ async fn replace<N: Node>(
         group,
         replica,
         NeedsSnapshot { leader, at: at.index },
-        must_be_intact,
+        snapshots::Purpose::Replace { must_be_intact },
     )
     .await
-}
-
-/// Restores what it can of a replica that is about to install a snapshot, which would replace everything after the damage.
-pub(super) async fn restore_before_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) {
-    if let Some(member) = replica
-        .member()
-        .filter(|_| replica.needs_repair() && !replica.has_diverged())
-        && let Some((mut wanted, _)) = damaged::<N>(replica).await
-    {
-        let peers = &node.online() - &[node.me()].into();
-        let request = Request {
-            upload: NO_UPLOAD,
-            group,
-            epoch: member.epoch(),
-            wanted: Vec::new(),
-        };
-        let copies = fetch(node, request, &peers, &mut wanted).await.copies;
-        replica
-            .drive(move |_, stream, _| stream.store().restore(&copies))
-            .await;
-        let is_done = || replica.drive(|_, stream, _| !stream.store().is_restoring());
-        let _copied_otherwise = crate::runtime::await_saved::<N::Rt, _>(is_done).await;
-    }
 }
 
 #[cfg(test)]

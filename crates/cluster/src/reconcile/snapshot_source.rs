@@ -9,14 +9,19 @@ use std::collections::BTreeSet;
 use std::io;
 
 use natterjack_raft::member::ServerId;
-use natterjack_store::Seq;
+use natterjack_store::{MsgStore, Seq};
 
 use crate::rpc::{self, ask_all};
 use crate::{LocalReplica as _, Node};
 
-pub(super) async fn is_damaged<N: Node>(replica: &N::Replica) -> bool {
-    let lost = replica.drive(|_, stream, _| stream.store().state().lost_msgs);
-    lost.await.is_some_and(|count| count > 0)
+/// Whether a snapshot for a receiver with the messages up to `have` would lack any. A mark before the first message says
+/// that this replica may have evicted other messages than its peers.
+pub(crate) fn would_omit(store: &dyn MsgStore, have: Seq) -> bool {
+    let first = store.state().first_seq;
+    store
+        .lost(usize::MAX)
+        .iter()
+        .any(|seq| *seq > have || *seq < first)
 }
 
 /// Whether this server can send a complete snapshot, or may be able to once its replica is open or has caught up.

@@ -6,7 +6,7 @@
 //!    entry.
 //! 2. The sender pins its state at one log index, and keeps that *upload* until it is fetched or has been idle for too
 //!    long. The stream keeps running.
-//! 3. The receiver fetches the head, and then the messages after its last intact one, chunk by chunk. A diverged
+//! 3. The receiver fetches the head, and then the messages after its last one, chunk by chunk. A diverged
 //!    replica fetches all messages. If it has to discard any for that, it has first made sure that the sender can read them.
 //! 4. It saves a checkpoint and restarts its member, which catches up from the log.
 //!
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::repair;
-use super::snapshot_source::{is_damaged, require_no_intact_peer};
+use super::snapshot_source::{require_no_intact_peer, would_omit};
 use crate::meta::META;
 use crate::runtime::{await_saved, random, timeout};
 use crate::{LocalReplica as _, Node, Notice, Service};
@@ -206,7 +206,11 @@ async fn start_upload<N: Node>(node: &N, request: &Request) -> io::Result<Upload
     let mut omits_damage = false;
     let snapshot = match node.replica(group) {
         Some(replica) => {
-            omits_damage = !request.must_be_intact && is_damaged::<N>(&replica).await;
+            omits_damage = !request.must_be_intact
+                && replica
+                    .drive(move |_, stream, _| would_omit(stream.store(), have))
+                    .await
+                    == Some(true);
             if omits_damage {
                 require_no_intact_peer(node, group, &replica, have).await?;
             }
@@ -305,18 +309,26 @@ impl<'a, N: Node> Download<'a, N> {
     }
 }
 
-/// Installs a snapshot from a peer. If no peer can provide one, the replica resumes unchanged. With `must_be_intact`, a damaged
-/// replica accepts none from a damaged peer.
+/// Why a replica installs a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It lacks entries. Its damaged messages stay, and are [repaired](super::repair) afterwards.
+    CatchUp,
+    /// Everything from the first damaged message on is replaced. With `must_be_intact`, not by a damaged peer.
+    Replace { must_be_intact: bool },
+}
+
+/// Installs a snapshot from a peer. If no peer can provide one, the replica resumes unchanged.
 pub(super) async fn install<N: Node>(
     node: &N,
     group: u64,
     replica: &N::Replica,
     needed: NeedsSnapshot,
-    must_be_intact: bool,
+    purpose: Purpose,
 ) -> Result<(), String> {
-    let kept = Kept::of::<N>(replica).await.ok_or(ENDED)?;
+    let kept = Kept::of::<N>(replica, purpose).await.ok_or(ENDED)?;
     if kept.discards_messages {
-        verify_source(node, group, needed, kept.have, kept.is_damaged && must_be_intact)
+        verify_source(node, group, needed, kept.have, kept.needs_intact_source)
             .await
             .map_err(|error| format!("no snapshot is available: {error}"))?;
     }
@@ -326,7 +338,7 @@ pub(super) async fn install<N: Node>(
     // A vote may be waiting for the disk space that the snapshot frees. The member reports no more events meanwhile, and
     // its successor waits for it.
     timeout::<N::Rt, _>(STOP_TIMEOUT, member.stop()).await;
-    let installed = fetch(node, group, replica, needed, &member, must_be_intact).await;
+    let installed = fetch(node, group, replica, needed, &member, purpose).await;
     replica.resume();
     installed
 }
@@ -336,24 +348,36 @@ struct Kept {
     /// The last one.
     have: Seq,
     discards_messages: bool,
-    is_damaged: bool,
+    needs_intact_source: bool,
 }
 
 impl Kept {
-    async fn of<N: Node>(replica: &N::Replica) -> Option<Self> {
+    async fn of<N: Node>(replica: &N::Replica, purpose: Purpose) -> Option<Self> {
         let has_diverged = replica.has_diverged();
         let kept = replica.drive(move |_, stream, _| {
             let state = stream.store().state();
             // An empty replica copies everything: its last sequence may come from an updated `first_seq`, not from messages.
             let have = if state.msgs == 0 || has_diverged {
                 Seq::ZERO
+            } else if purpose == Purpose::CatchUp
+                && stream
+                    .store()
+                    .lost(1)
+                    .first()
+                    .is_none_or(|seq| *seq >= state.first_seq)
+            {
+                state.last_seq
             } else {
                 snapshot::last_intact_seq(stream.store())
             };
+            let may_be_damaged = purpose
+                == Purpose::Replace {
+                    must_be_intact: false,
+                };
             Self {
                 have,
                 discards_messages: state.msgs > 0 && have < state.last_seq,
-                is_damaged: state.lost_msgs > 0,
+                needs_intact_source: state.lost_msgs > 0 && have < state.last_seq && !may_be_damaged,
             }
         });
         kept.await
@@ -385,10 +409,14 @@ async fn fetch<N: Node>(
     replica: &N::Replica,
     needed: NeedsSnapshot,
     member: &Member<N::Rt>,
-    must_be_intact: bool,
+    purpose: Purpose,
 ) -> Result<(), String> {
-    let Kept { have, is_damaged, .. } = Kept::of::<N>(replica).await.ok_or(ENDED)?;
-    let started = Download::begin(node, group, needed, have, is_damaged && must_be_intact).await;
+    let Kept {
+        have,
+        needs_intact_source,
+        ..
+    } = Kept::of::<N>(replica, purpose).await.ok_or(ENDED)?;
+    let started = Download::begin(node, group, needed, have, needs_intact_source).await;
     let (download, head) = started.map_err(|error| format!("no snapshot is available: {error}"))?;
     let (_, applied_state, at) = head.read()?;
     let epoch = applied_state.at.map_or(0, |at| epoch_of(at.term));

@@ -136,7 +136,7 @@ fn a_lagging_replica_supplies_the_message() -> Outcome {
         corrupt(&servers[0]).await?;
         servers[0].restart().await?;
         servers[1].restart().await?;
-        says(&servers[1], "another replica may still have them").await?;
+        says(&servers[0], "JetStream finished repair").await?;
         servers[2].restart().await?;
         converge(&servers, MESSAGES).await
     })

@@ -49,10 +49,9 @@ fn files(folder: &Path) -> Outcome<Vec<PathBuf>> {
 /// Overwrites the start of message `n` in a file, and the `before` bytes before it. Returns whether the file has the message.
 fn damage_file(path: &Path, n: u64, before: usize) -> Outcome<bool> {
     let (mut content, text) = (std::fs::read(path)?, format!("<message {n}>"));
-    let Some(at) = content
-        .windows(text.len())
-        .position(|bytes| bytes == text.as_bytes())
-    else {
+    // The rest of a journal file is preallocated, and slow to search.
+    let mut windows = content.windows(text.len()).take(1 << 20);
+    let Some(at) = windows.position(|bytes| bytes == text.as_bytes()) else {
         return Ok(false);
     };
     content[at - before..at + 4].fill(0);

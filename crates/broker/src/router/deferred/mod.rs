@@ -373,9 +373,9 @@ mod tests {
             ..Routed::default()
         };
         let mut dispatcher = Dispatcher::new(&broker, &account);
-        assert!(dispatcher.route(&publish));
+        assert!(dispatcher.route_or_defer(&publish));
         // The new leader has subscribed, but the queue is not released yet.
         account.subscribe(&Sub::service(b"s", Arc::new(Leader)));
-        assert!(!dispatcher.route(&publish));
+        assert!(!dispatcher.route_or_defer(&publish));
     }
 }

@@ -124,8 +124,10 @@ impl ServerDisk {
         }
     }
 
-    /// Lets a running server open no more files, until [`Self::repair`].
+    /// Lets a running server open no more files, until [`Self::repair`]. The journal would wait for that, and block the run.
     pub(crate) fn refuse_opening(&self) {
-        self.faulty().refuse_opening(Some(EMFILE));
+        let disk = self.faulty();
+        disk.spare(Path::new(super::ROOT).join("journal"));
+        disk.refuse_opening(Some(EMFILE));
     }
 }

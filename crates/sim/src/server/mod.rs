@@ -74,6 +74,10 @@ impl Server {
             for (_, replica) in self.replicas() {
                 replica.with(SimReplica::round);
             }
+            if self.disk.is_full() {
+                // The journal's thread polls a full disk.
+                self.disk.schedule_write();
+            }
             if round % 20 == 0 {
                 self.meta.save_if_due(self.wall_clock());
             }

@@ -91,6 +91,12 @@ impl SimDisk {
         self.0.lock().open_errno = errno;
     }
 
+    /// Exempts the files in `folder` from [`Self::refuse_opening`].
+    #[doc(hidden)]
+    pub fn spare(&self, folder: PathBuf) {
+        self.0.lock().spared = Some(folder);
+    }
+
     /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> u64 {
@@ -205,7 +211,7 @@ impl Disk for SimDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.0.lock();
-        state.check_open()?;
+        state.check_open(path)?;
         if let Some(inode) = state.current.names.get(path).copied() {
             return Ok(Arc::new(SimFile(self.clone(), inode)));
         }
@@ -222,7 +228,7 @@ impl Disk for SimDisk {
 
     fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.0.lock();
-        state.check_open()?;
+        state.check_open(path)?;
         state.read()?;
         let inode = state.current.names.get(path).copied();
         let inode = inode.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
@@ -315,7 +321,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.0.lock();
-        state.check_open()?;
+        state.check_open(path)?;
         if state.sync_fails() {
             return Err(state.failure());
         }

@@ -125,6 +125,8 @@ pub(super) struct DiskState {
     pub(super) errno: Option<i32>,
     /// OS error of opening a file, and of syncing a folder, which opens it.
     pub(super) open_errno: Option<i32>,
+    /// A folder to which `open_errno` does not apply.
+    pub(super) spared: Option<PathBuf>,
     /// Unreadable blocks, by file and offset.
     pub(super) bad_blocks: Vec<(Inode, usize)>,
 }
@@ -230,8 +232,12 @@ impl DiskState {
     }
 
     /// Fails if opening is set to fail.
-    pub(super) fn check_open(&self) -> io::Result<()> {
-        match self.open_errno {
+    pub(super) fn check_open(&self, path: &Path) -> io::Result<()> {
+        let is_spared = self
+            .spared
+            .as_ref()
+            .is_some_and(|folder| path.starts_with(folder));
+        match self.open_errno.filter(|_| !is_spared) {
             Some(errno) => Err(io::Error::from_raw_os_error(errno)),
             None => Ok(()),
         }

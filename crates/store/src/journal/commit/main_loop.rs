@@ -74,6 +74,9 @@ impl Writer {
     /// Processes queued work without waiting for more.
     pub(crate) fn step(&mut self) {
         let work = Work::take(&mut self.shared.queue.lock());
+        if work.pending.is_empty() && self.deferred.is_empty() && self.shared.full.load(Ordering::Relaxed) {
+            self.poll_free_space();
+        }
         let _is_running = self.process(work);
     }
 

@@ -478,11 +478,13 @@ impl StreamLog {
         }
     }
 
-    /// Resubmits all failed writes, after the retry of an earlier one has succeeded.
+    /// Resubmits all failed writes, after the retry of an earlier one has succeeded. Plain writes are repeated even if they
+    /// succeeded, since the content that they returned may be a copy from before that retry.
     fn retry_failed_writes(&mut self) {
         let mut jobs = std::mem::take(&mut self.jobs.draining);
         for job in &mut jobs {
-            if job.outcome.as_ref().is_some_and(Outcome::is_err) {
+            let is_plain = job.blocks.is_none() && job.source.is_none();
+            if is_plain || job.outcome.as_ref().is_some_and(Outcome::is_err) {
                 self.submit_drain(job);
             }
         }

@@ -1,6 +1,7 @@
 //! Draining: copies a stream's tail to segments in the background, seals full segments and removes empty ones. The
 //! owner assigns offsets; the worker writes.
 
+mod erase;
 pub(super) mod layout;
 pub(super) mod link;
 
@@ -19,8 +20,7 @@ use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog
 use crate::disk::is_full;
 use crate::ids::{LogIndex, Seq};
 use crate::journal::linkable::LinkableFile;
-use crate::journal::{Erasure, Journal, Scope, UndrainedBytes};
-use crate::record::ALIGN;
+use crate::journal::{Journal, UndrainedBytes};
 use crate::segment::blocks::Blocks;
 use crate::segment::data::Data;
 use crate::segment::write::{self, Appended, NewRecords, Sealed, Target};
@@ -536,67 +536,5 @@ impl StreamLog {
             }
         }
         self.drop_empty_segments();
-    }
-
-    /// Asks the journal to overwrite the erased messages that the checkpoint at `applied` records as deleted. One
-    /// request runs at a time.
-    pub(super) fn submit_scrub(&mut self, applied: LogIndex) {
-        if self.jobs.scrubbing.is_some() || self.jobs.scrub_at_checkpoint == 0 {
-            return;
-        }
-        let count = std::mem::take(&mut self.jobs.scrub_at_checkpoint);
-        let seqs: Vec<Seq> = self.jobs.scrub.drain(..count).collect();
-        let done = Arc::new(AtomicBool::new(false));
-        let erasure = Erasure::new(
-            self.group,
-            applied,
-            seqs.clone(),
-            Scope::AllFiles,
-            Arc::clone(&done),
-        );
-        self.context.journal.erase(erasure);
-        self.jobs.scrubbing = Some(ScrubJob { seqs, done });
-    }
-
-    fn collect_scrubbed(&mut self) {
-        let Some(job) = self.jobs.scrubbing.take() else {
-            return;
-        };
-        if job.done.load(Ordering::Acquire) {
-            return;
-        }
-        if Arc::strong_count(&job.done) > 1 {
-            self.jobs.scrubbing = Some(job);
-        } else if !job.done.load(Ordering::Acquire) {
-            // The journal dropped the request; the next checkpoint retries it.
-            let text = format!(
-                "group {}: overwriting deleted messages in the journal failed",
-                self.group
-            );
-            self.context.damage.warn(text);
-            self.jobs.scrub.splice(0..0, job.seqs);
-        }
-    }
-
-    /// Queues a job that overwrites bytes of a segment. If it fails, it is retried when the stream is next opened,
-    /// provided that the checkpoint still lists it. A removed segment needs no erasing.
-    pub(super) fn submit_erase(&mut self, erase: Erase) {
-        if let Some(seq) = erase.linked_seq() {
-            return self.submit_link_erase(erase, seq);
-        }
-        let target = self.target(erase.segment);
-        let segment = self.segments.iter().find(|s| s.id() == erase.segment);
-        let blocks = segment.and_then(|s| s.data.blocks());
-        debug_assert!(erase.at.is_multiple_of(ALIGN as u64), "records are aligned");
-        let context = Arc::clone(&self.context);
-        let _outcome = self.worker.submit(move || {
-            if let Err(error) = write::erase(&target, blocks.as_deref(), erase.at, erase.len)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                context
-                    .damage
-                    .warn(format!("overwriting a deleted message failed: {error}"));
-            }
-        });
     }
 }

@@ -73,11 +73,12 @@ pub(crate) async fn silent(cluster: &mut Cluster) -> Outcome<String> {
     settled(cluster, 3).await?;
     let first = leader(cluster).await?;
     let mut times = Vec::new();
-    for n in [first + 1, first] {
+    for (days, n) in (1..).zip([first + 1, first]) {
         let n = n % cluster.nodes.len();
         let since = cluster.log_len(n)?;
         cluster.flip_while_running(n)?;
-        cluster.set_clock(n, DAY)?;
+        // The others would overrule a single clock.
+        (0..cluster.nodes.len()).try_for_each(|n| cluster.set_clock(n, days * DAY))?;
         let (_, found) = timed(eventually("the damage is found", RECOVERY_TIMEOUT, || async {
             Ok(cluster
                 .log_since(n, since)?
@@ -91,7 +92,6 @@ pub(crate) async fn silent(cluster: &mut Cluster) -> Outcome<String> {
         }))
         .await?;
         times.push(format!("{found:.1} s, healed {healed:.1} s later"));
-        cluster.set_clock(n, 0)?;
     }
     let told = finish(cluster, load, 3).await?;
     Ok(format!("found within {}; {told}", times.join(" and ")))

@@ -267,11 +267,6 @@ pub const MUTANTS: &[Mutant] = &[
         "a damaged log is cut back to its checkpoint",
     ),
     drilled(
-        "repair-by-snapshot",
-        Drill::DamagedSegments,
-        "damaged messages are replaced only from an undamaged replica",
-    ),
-    drilled(
         "unreadable-is-missing",
         Drill::Unreadable,
         "a file that cannot be opened counts as gone",

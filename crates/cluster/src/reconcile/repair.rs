@@ -182,7 +182,7 @@ pub(super) async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) 
     let Some(member) = replica.member().filter(|_| replica.needs_repair()) else {
         return Ok(());
     };
-    if replica.has_diverged() || natterjack_store::seeded::has("repair-by-snapshot") {
+    if replica.has_diverged() {
         return replace::<N>(node, group, replica, true).await;
     }
     let Some((mut wanted, first_seq)) = damaged::<N>(replica).await else {

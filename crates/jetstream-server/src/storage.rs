@@ -85,6 +85,7 @@ fn lock(folder: &Path) -> Result<File, DirectoryError> {
         .write(true)
         .open(&path)
         .map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied if path.exists() => DirectoryError::Io { path, error },
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => DirectoryError::NotWritable,
             _ => DirectoryError::Io { path, error },
         })?;

@@ -204,6 +204,12 @@ pub trait MsgStore: Send + Debug {
     /// Expired messages, ascending, up to `max`. They stay until the owner removes them.
     fn due(&mut self, now_ns: i64, max: usize) -> Vec<Due>;
 
+    /// The last damaged message whose subject may be unknown. Lookups by subject can miss it.
+    #[doc(hidden)]
+    fn last_unindexed(&self) -> Option<Seq> {
+        None
+    }
+
     /// Starts and collects background work. Never waits for the disk.
     fn upkeep(&mut self, now_ns: i64) -> Upkeep;
     /// When [`MsgStore::upkeep`] is next due if the stream does not change, in wall clock nanoseconds; `None` for

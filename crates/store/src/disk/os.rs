@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::stored::named;
 use super::{Disk, DiskFile, platform};
 use crate::segment::map;
 
@@ -23,15 +24,24 @@ const IOV_MAX: usize = 512;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsDisk;
 
+/// Adds `path` to an error that its permissions or its type cause. Other errors keep their numbers, which callers test.
+fn name_if_misplaced(path: &Path, error: io::Error) -> io::Error {
+    use io::ErrorKind::{AlreadyExists, IsADirectory, NotADirectory, PermissionDenied};
+    match error.kind() {
+        PermissionDenied | NotADirectory | IsADirectory | AlreadyExists => named(path, &error),
+        _ => error,
+    }
+}
+
 impl Disk for OsDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        fs::create_dir_all(path).map_err(|error| name_if_misplaced(path, error))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         match fs::read_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(error),
+            Err(error) => Err(name_if_misplaced(path, error)),
             Ok(entries) => entries
                 .map(|e| Ok(e?.file_name().to_string_lossy().into_owned()))
                 .collect(),
@@ -63,7 +73,7 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        fs::remove_file(path).map_err(|error| name_if_misplaced(path, error))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -26,7 +26,11 @@ pub(crate) struct Content {
 
 /// Adds `path` to the text of `error`.
 pub(crate) fn named(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    let (prefix, text) = (format!("{}: ", path.display()), error.to_string());
+    io::Error::new(
+        error.kind(),
+        format!("{prefix}{}", text.strip_prefix(&prefix).unwrap_or(&text)),
+    )
 }
 
 /// The error for a file of which nothing useful can be read. Its whole disk may be away, so that proves no damage.
@@ -103,9 +107,9 @@ impl FileCopies {
         Ok(copies)
     }
 
-    /// A bad block counts as damage only if another copy `is_intact`, and so can replace it.
-    pub(crate) fn require_readable(&self, is_intact: bool) -> io::Result<()> {
-        let needed = self.unreadable.as_ref().filter(|_| !is_intact);
+    /// A bad block counts as damage only if the file `is_replaceable`.
+    pub(crate) fn require_readable(&self, is_replaceable: bool) -> io::Result<()> {
+        let needed = self.unreadable.as_ref().filter(|_| !is_replaceable);
         needed.map_or(Ok(()), |path| Err(unreadable(path)))
     }
 }

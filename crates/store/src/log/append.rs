@@ -66,6 +66,7 @@ impl StreamLog {
         if record.flags() & flags::SKIP != 0 {
             if record.flags() & flags::LOST != 0 {
                 self.lost.get_mut().insert(seq, 0);
+                self.mark_unindexed();
                 self.context.damage.report_lost(self.group, seq);
             }
             self.push_hole();
@@ -269,6 +270,7 @@ impl StreamLog {
         if self.context.lossy && self.applied <= self.replay_end {
             let lost = (from.0..to.0).take(LOST_MAX).map(|seq| (Seq(seq), 0));
             self.lost.get_mut().extend(lost);
+            self.mark_unindexed();
             self.context.damage.report(format!(
                 "group {}: messages {from} to {} are missing from the journal",
                 self.group,

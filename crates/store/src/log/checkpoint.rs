@@ -247,7 +247,8 @@ impl Checkpoint {
                 copies.newest = Some(found);
             }
         }
-        files.require_readable(intact > 0)?;
+        // A crash can leave a single copy. That the other is missing shows that the disk answers.
+        files.require_readable(intact > 0 || files.found.len() == 1)?;
         Ok(copies)
     }
 }

@@ -152,6 +152,8 @@ pub(crate) struct StreamLog {
     age_cursor: Seq,
     /// Damaged messages and their sizes; reads may find more.
     lost: Mutex<BTreeMap<Seq, u64>>,
+    /// Damaged messages up to this sequence may be missing from the subject index.
+    unindexed_through: Seq,
     /// Whether damaged messages of unknown size and subject were removed, so that totals may be wrong.
     is_miscounted: bool,
     /// Last entry to be replayed from the journal.
@@ -174,6 +176,17 @@ impl StreamLog {
     /// Makes the stream a replica with this log.
     pub(crate) fn attach_raft_log(&mut self, log: Arc<member::Log>) {
         self.member = Some(log);
+    }
+
+    /// Records that the subject index may lack all messages that are known to be damaged.
+    fn mark_unindexed(&mut self) {
+        self.unindexed_through = self
+            .lost
+            .get_mut()
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or_default();
     }
 
     /// Size of a message as nats-server counts it.
@@ -403,6 +416,17 @@ impl MsgStore for StreamLog {
 
     fn lost(&self, max: usize) -> Vec<Seq> {
         self.lost.lock().keys().take(max).copied().collect()
+    }
+
+    fn last_unindexed(&self) -> Option<Seq> {
+        let lost = self
+            .lost
+            .lock()
+            .range(..=self.unindexed_through)
+            .next_back()
+            .map(|(seq, _)| *seq);
+        // The index gets repaired messages only after the last of them.
+        lost.or_else(|| self.jobs.needs_recount.then_some(self.unindexed_through))
     }
 
     fn restore(&mut self, copies: &[crate::Batch]) -> bool {

@@ -132,6 +132,7 @@ impl StreamLog {
             age_cursor: Seq::ZERO,
             lost: Mutex::default(),
             is_miscounted: false,
+            unindexed_through: Seq::ZERO,
             replay_end: LogIndex(0),
             pins: super::snapshot::Pins::default(),
             verify: Verify::default(),
@@ -330,6 +331,7 @@ impl StreamLog {
             last.sealed = true;
         }
         self.restore_indexes(checkpoint);
+        self.mark_unindexed();
         self.update_index_memory();
         self.update_memory_share();
         self.state.first_ts_ns = self.timestamp(self.state.first_seq).unwrap_or(0);

@@ -151,6 +151,7 @@ impl StreamLog {
             self.subjects.stay_in_memory();
             let _in_memory = self.index_messages();
         }
+        self.mark_unindexed();
         self.mark_dirty();
     }
 

@@ -64,6 +64,7 @@ impl StreamLog {
         // The size of damaged messages is unknown, so they add nothing to the total.
         self.state.bytes = bytes;
         self.segments = segments;
+        self.mark_unindexed();
     }
 
     fn index_segments(&mut self, segments: &VecDeque<Segment>) -> Result<u64, Damaged> {

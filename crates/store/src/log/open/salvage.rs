@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::EntryBody;
 use crate::batch::Batch;
 use crate::disk::Disk;
 use crate::disk::stored::named;
@@ -92,6 +93,27 @@ impl OrphanSegments {
         }
         let count = u32::try_from(seqs.end.0 - seqs.start.0).unwrap_or(u32::MAX);
         Batch::from_disk(out.into(), seqs.start, count)
+    }
+
+    /// Replaces the placeholders in a damaged entry by the messages that were found. Returns their number.
+    fn mend(&self, entry: &mut RecoveredEntry) -> Option<u64> {
+        let (frame, EntryBody::Messages(batch)) = (*entry.frame()?, entry.salvaged()?) else {
+            return None;
+        };
+        let (mut out, mut taken) = (Vec::new(), 0);
+        for (at, record) in batch.records() {
+            let mut copies = self.0.iter().rev().filter(|_| record.flags() & flags::LOST != 0);
+            match copies.find_map(|segment| segment.view(segment.slot(record.seq())?)) {
+                Some(copy) => {
+                    out.extend_from_slice(&copy.encoded());
+                    taken += 1;
+                }
+                None => out.extend_from_slice(&batch.body[at..at + record.stride()]),
+            }
+        }
+        let batch = Batch::from_disk(out.into(), batch.base_seq, batch.count);
+        *entry = RecoveredEntry::from_body(&frame, EntryBody::Messages(batch), true);
+        Some(taken)
     }
 
     /// Returns substitute entries with the messages `seqs`, all at the index after `before`.
@@ -183,11 +205,11 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Fills gaps between journal entries with messages from segments. With `to_end`, also adds messages after the last
+    /// Fills gaps in and between journal entries with messages from segments. With `to_end`, also adds messages after the last
     /// entry. If any were recovered, stray files stay until the next checkpoint.
     pub(super) fn fill_gaps(
         &mut self,
-        entries: Vec<RecoveredEntry>,
+        mut entries: Vec<RecoveredEntry>,
         checkpoint: &Checkpoint,
         to_end: bool,
     ) -> io::Result<Vec<RecoveredEntry>> {
@@ -203,7 +225,7 @@ impl StreamLog {
                 seqs: after.unwrap_or(next).max(next)..Seq(u64::MAX),
             });
         }
-        if missing.is_empty() {
+        if missing.is_empty() && !entries.iter().any(|entry| entry.is_corrupt) {
             self.remove_strays(checkpoint)?;
             return Ok(entries);
         }
@@ -213,8 +235,9 @@ impl StreamLog {
             .iter()
             .for_each(|known| orphans.drop_truncated(known));
         let orphans = Arc::new(orphans);
+        let corrupt = entries.iter_mut().filter(|entry| entry.is_corrupt);
+        let mut taken: u64 = corrupt.filter_map(|entry| orphans.mend(entry)).sum();
         let (mut out, mut rest, mut at) = (Vec::new(), entries.into_iter(), 0);
-        let mut taken = 0;
         for mut gap in missing {
             out.extend(rest.by_ref().take(gap.at - at));
             at = gap.at;

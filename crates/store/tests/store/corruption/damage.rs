@@ -295,3 +295,22 @@ fn wreck(checkpointed: bool, coding: Coding) {
         }
     }
 }
+
+#[test]
+fn a_segment_mends_a_corrupt_entry_of_the_journal() {
+    let disk = make(false, Coding::Plain);
+    let (whole, _) = read(&disk.crash(disk.operations(), Crash::Keep), Coding::Plain);
+    let damaged = disk.crash(disk.operations(), Crash::Keep);
+    let mut copies = 0;
+    for (path, _) in disk.files() {
+        let content = disk.content(&path).unwrap();
+        if let Some(at) = content.windows(90).position(|bytes| bytes == [7; 90]) {
+            copies += 1;
+            for n in (0..40).filter(|_| is_journal(&path)) {
+                damaged.flip(&path, at + n, 1);
+            }
+        }
+    }
+    assert_eq!(copies, 2);
+    assert_eq!(read(&damaged, Coding::Plain).0, whole);
+}

@@ -6,7 +6,7 @@ pub mod identity;
 pub mod quorum;
 mod removal;
 
-pub use removal::remove_server;
+pub use removal::{moving_off, remove_server};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::{Members, ServerId};
+use natterjack_store::seeded;
 
 use crate::assignment::moves;
 use crate::node::Node;
@@ -27,18 +28,9 @@ pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), Ap
     if node.is_online(server) {
         let turn = Turn::take(node, server)?;
         moves::evacuate(node, server).await?;
-        let streams: Vec<Arc<Assigned>> = meta.read(|registry| registry.streams().cloned().collect());
-        for assigned in streams {
-            await_move(&turn, server, assigned.group).await?;
-        }
-        let _applied = ask(
-            node,
-            server,
-            &rpc::AwaitApplied {
-                index: meta.applied(),
-            },
-        )
-        .await;
+        await_moves(&turn, server).await?;
+    } else {
+        check_no_move(node, server).await?;
     }
     let Members {
         mut voters,
@@ -58,6 +50,59 @@ pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), Ap
     }
     let _may_be_offline = ask(node, server, &rpc::Removed).await;
     Ok(())
+}
+
+/// Fails if the offline `server` had the only copy of a stream that was moving off it. The request may only repeat one that
+/// was meant to keep the data.
+async fn check_no_move<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
+    for assigned in moving_off(node, server) {
+        let is_reachable = assigned.members.iter().all(|id| node.is_online(*id));
+        if is_reachable
+            && ask_leader(
+                node,
+                &assigned,
+                &rpc::Voters {
+                    group: assigned.group,
+                },
+            )
+            .await
+            .is_none()
+        {
+            return Err(cannot_move(
+                &assigned,
+                "the server has stopped. Start it, or cancel the move to give up the messages",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The streams that `server` alone had before their last change, and that are no longer assigned to it.
+pub fn moving_off(node: &impl Node, server: ServerId) -> Vec<Arc<Assigned>> {
+    node.meta().read(|registry| {
+        let was_sole = |group| {
+            registry
+                .origin(group)
+                .is_some_and(|origin| origin.members.iter().eq([&server]))
+        };
+        let moving = registry
+            .streams()
+            .filter(|a| !a.members.contains(&server) && was_sole(a.group));
+        moving.cloned().collect()
+    })
+}
+
+fn cannot_move(assigned: &Assigned, why: &str) -> ApiError {
+    let (account, name) = (&assigned.account, &assigned.config.name);
+    let text = format!(
+        "{}: stream '{account} > {name}' cannot move: {why}",
+        errors::PEER_REMAP.description
+    );
+    tracing::warn!("A server is not removed: {text}");
+    ApiError {
+        description: text.into(),
+        ..errors::PEER_REMAP
+    }
 }
 
 /// The right to wait for a server's streams. Two servers that leave at once would move their streams to each other.
@@ -95,6 +140,30 @@ impl<N: Node> Drop for Turn<'_, N> {
     }
 }
 
+/// Waits until `server` has no replica of any stream, including those that are placed on it meanwhile.
+async fn await_moves<N: Node>(turn: &Turn<'_, N>, server: ServerId) -> Result<(), ApiError> {
+    let (meta, mut checked) = (turn.node.meta(), None);
+    loop {
+        let index = meta.applied();
+        let changed: Vec<u64> = meta.read(|registry| {
+            registry
+                .streams()
+                .filter(|a| Some(a.placed) > checked)
+                .map(|a| a.group)
+                .collect()
+        });
+        if changed.is_empty() || seeded::has("removal-unawaited") {
+            return Ok(());
+        }
+        // The server must know its assignments before it is asked what it stores.
+        let _applied = ask(turn.node, server, &rpc::AwaitApplied { index }).await;
+        for group in changed {
+            await_move(turn, server, group).await?;
+        }
+        checked = Some(index);
+    }
+}
+
 /// Waits until `server` has no replica of `group`. It deletes that once the stream has continued without it.
 async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -> Result<(), ApiError> {
     let (node, meta) = (turn.node, turn.node.meta());
@@ -122,16 +191,7 @@ async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -
             sleep::<N::Rt>(POLL_INTERVAL).await;
             continue;
         };
-        let (account, name) = (&assigned.account, &assigned.config.name);
-        let text = format!(
-            "{}: stream '{account} > {name}' cannot move: {why}",
-            errors::PEER_REMAP.description
-        );
-        tracing::warn!("A server is not removed: {text}");
-        return Err(ApiError {
-            description: text.into(),
-            ..errors::PEER_REMAP
-        });
+        return Err(cannot_move(&assigned, &why));
     }
     Ok(())
 }

@@ -90,6 +90,32 @@ pub(super) fn remove(world: &World, id: ServerId) {
             (machine.was_removed, machine.was_evacuated) = (true, true)
         });
         world.allow_repeats();
-        async move { membership::remove_server(&*leader, id).await }
+        let world = world.clone();
+        async move {
+            let (was_online, running) = (
+                natterjack_cluster::Node::is_online(&*leader, id),
+                world.server(id),
+            );
+            let removed = membership::remove_server(&*leader, id).await;
+            if removed.is_err() && world.machine(id).is_destroyed {
+                for assigned in membership::moving_off(&*leader, id) {
+                    let _tried_again = moves::cancel(&*leader, &assigned).await;
+                }
+            }
+            // The operator may stop the server now.
+            if removed.is_ok()
+                && was_online
+                && let Some(server) = running.filter(|_| world.server(id).is_some())
+                && let Some(group) = server
+                    .stored()
+                    .into_iter()
+                    .find(|group| leader.meta.assigned(*group).is_some())
+            {
+                world.checks().record(Err(format!(
+                    "{id} is removed while it still stores group {group}"
+                )));
+            }
+            removed
+        }
     });
 }

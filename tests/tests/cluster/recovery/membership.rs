@@ -306,6 +306,32 @@ fn evacuating_an_offline_peer_waits_for_its_copy_and_removing_it_does_not() -> O
 }
 
 #[test]
+fn a_repeated_removal_does_not_give_up_a_stream_that_was_moving() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, ACCOUNTS).await?;
+        let source = create(&servers, 1).await?[0];
+        servers[source].kill().await?;
+        let (admin, peer) = (
+            operator(&servers[(source + 1) % 3]).await?,
+            json!({"peer": format!("n{}", source + 1)}),
+        );
+        succeed(&admin, "SERVER.EVACUATE", peer.clone()).await?;
+        eventually("the refusal for an offline server", SOON, || async {
+            let answer = patient::api(&admin, "SERVER.REMOVE", &peer.to_string()).await?;
+            assert!(answer["error"].is_object(), "{answer}");
+            Ok(answer["error"]
+                .to_string()
+                .contains("cancel the move")
+                .then_some(()))
+        })
+        .await?;
+        servers[source].restart().await?;
+        holders(&servers[source], 1).await?;
+        continues(&servers[source]).await
+    })
+}
+
+#[test]
 fn a_stream_that_is_reassigned_twice_waits_for_its_offline_copy() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(4, ACCOUNTS).await?;

@@ -1,15 +1,19 @@
 //! Time and randomness, from tokio in the server and from a seed in the simulation.
 
+use std::future::ready;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
 pub use natterjack_runtime::ServerRuntime;
+use natterjack_store::{LogIndex, MemberLog};
 pub use openraft_rt::AsyncRuntime;
 use rand::RngExt as _;
 
 /// Interval between checks whether a write has finished.
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Polls after which a checkpoint is written again.
+const SAVE_RETRY_POLLS: u32 = 100;
 /// A disk that takes longer than this for a write counts as failed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,6 +41,23 @@ pub(crate) async fn timeout<Rt: AsyncRuntime, T>(
 
 pub(crate) fn random<Rt: AsyncRuntime>() -> u64 {
     Rt::thread_rng().random()
+}
+
+/// Saves the `state` of a group without messages at `at`, unless it is saved. A write that fails, as on a full disk, is repeated.
+pub(crate) async fn save_checkpoint<Rt: AsyncRuntime>(
+    log: &MemberLog,
+    at: LogIndex,
+    state: &[u8],
+) -> Result<(), String> {
+    let mut polls = 0_u32;
+    await_saved::<Rt, _>(|| {
+        if log.saved() < at && polls.is_multiple_of(SAVE_RETRY_POLLS) {
+            log.save(at, state);
+        }
+        polls += 1;
+        ready(Some(log.saved() >= at))
+    })
+    .await
 }
 
 /// Polls `is_saved` until it returns `Some(true)`. It returns `None` once its stream has stopped.

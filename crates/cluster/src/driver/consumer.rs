@@ -2,7 +2,6 @@
 //! compacts its log.
 
 use std::collections::BTreeSet;
-use std::future::ready;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use natterjack_raft::member::{
 use natterjack_store::{EntryBody, LogId, LogIndex};
 
 use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Started};
-use crate::runtime::{AsyncRuntime, ServerRuntime, await_saved};
+use crate::runtime::{AsyncRuntime, ServerRuntime, save_checkpoint};
 use crate::{LEVEL_CONSUMERS, Peer};
 
 /// How long the members of a new group leave the election to its first server.
@@ -184,10 +183,7 @@ impl ConsumerBase {
             self.log.log(),
             self.applied_state.at.map_or(LogIndex(0), |at| at.index),
         );
-        if log.saved() < at {
-            log.save(at, &self.checkpoint);
-        }
-        await_saved::<Rt, _>(|| ready(Some(log.saved() >= at)))
+        save_checkpoint::<Rt>(log, at, &self.checkpoint)
             .await
             .map_err(io::Error::other)
     }

@@ -1,6 +1,5 @@
 //! Snapshots of the meta state: saves them, serves them to other servers, and installs theirs.
 
-use std::future::ready;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use natterjack_store::{Seq, seeded};
 
 use super::{META, MetaState, State};
 use crate::reconcile::snapshots::Download;
-use crate::runtime::{AsyncRuntime, await_saved};
+use crate::runtime::{AsyncRuntime, save_checkpoint};
 use crate::{Node, Notice};
 
 /// Number of changes after which a snapshot is saved.
@@ -167,8 +166,7 @@ pub(crate) async fn install_snapshot<N: Node>(node: &N, needed: NeedsSnapshot) -
         driver.detach()
     };
     old.stop().await;
-    meta.log.log().save(at, &head.state);
-    await_saved::<N::Rt, _>(|| ready(Some(meta.log.log().saved() >= at))).await?;
+    save_checkpoint::<N::Rt>(meta.log.log(), at, &head.state).await?;
     meta.replace(node, registry);
     meta.set_applied(at);
     let restart = meta.driver.lock().restart(applied_state);

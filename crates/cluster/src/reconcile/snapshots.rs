@@ -10,7 +10,7 @@
 //!    replica fetches all messages. If it has to discard any for that, it has first made sure that the sender can read them.
 //! 4. It saves a checkpoint and restarts its member, which catches up from the log.
 //!
-//! A snapshot from an earlier epoch is rejected. If the transfer fails after messages were modified, the replica stays
+//! A snapshot from an earlier epoch is rejected, unless it is the leader's. If the transfer fails after messages were modified, the replica stays
 //! suspended, and the next attempt continues after the messages that it already has. After a crash it restarts from its
 //! previous checkpoint.
 //!
@@ -420,9 +420,12 @@ async fn fetch<N: Node>(
     let (download, head) = started.map_err(|error| format!("no snapshot is available: {error}"))?;
     let (_, applied_state, at) = head.read()?;
     let epoch = applied_state.at.map_or(0, |at| epoch_of(at.term));
-    if epoch < member.epoch() {
+    // The leader may need this member to commit, and so to apply, the entry that began its epoch.
+    let precedes_leaders_log =
+        epoch < member.epoch() && download.server == needed.leader && purpose == Purpose::CatchUp;
+    if epoch < member.epoch() && !precedes_leaders_log {
         return Err("the peer's replica is from an earlier epoch".into());
-    } else if !member.may_follow(epoch) {
+    } else if !precedes_leaders_log && !member.may_follow(epoch) {
         super::jobs::set_aside(node, group, replica).await;
         return Ok(());
     }

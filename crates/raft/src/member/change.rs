@@ -149,7 +149,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         };
         let in_time = Rt::timeout(limit, caught_up).await;
         in_time.map_err(|_| ChangeError::Behind(to))?;
-        let term = self.status().term;
+        let status = self.status();
+        if !status.members.is_voter(to) {
+            // A membership change has removed it meanwhile.
+            return Err(ChangeError::Behind(to));
+        }
+        let term = status.term;
         let transfer = self.raft.trigger().transfer_leader(to).await;
         transfer.map_err(|error| ChangeError::Raft(error.to_string()))?;
         let has_stepped_down = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();

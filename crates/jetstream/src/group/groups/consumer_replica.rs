@@ -337,8 +337,7 @@ impl ConsumerReplica {
         now: Now,
     ) -> Option<GroupAction> {
         let is_unannounced = self.serves && group.leader != me;
-        let needs_summary =
-            self.at.index > group.at.index || self.state.is_sealed || self.is_inactive || is_unannounced;
+        let needs_summary = self.at > group.at || self.state.is_sealed || self.is_inactive || is_unannounced;
         let has_new_summary = std::mem::replace(&mut self.last_summary, group.at) != group.at;
         if !self.leads() && (has_new_summary || !needs_summary) {
             self.report_at = now.mono_ns.saturating_add(FOLLOWER_SUMMARY_DELAY_NS);

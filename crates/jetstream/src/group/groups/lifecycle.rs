@@ -252,7 +252,7 @@ impl StreamGroup {
         let (Some(group), GroupStep::Summary(summary)) = (group, &change.step) else {
             return;
         };
-        if group.token != change.token || summary.at.index < group.at.index {
+        if group.token != change.token || summary.at < group.at {
             return;
         }
         replica.groups.plans.summaries.insert(id, report.to_vec());

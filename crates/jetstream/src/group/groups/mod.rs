@@ -215,7 +215,8 @@ impl StreamGroup {
         let applied = &self.replica.as_ref()?.consumers;
         let group = applied.groups.by_consumer.get(&key.consumer);
         let summarized = group.filter(|group| group.token == key.token)?.at;
-        let own = checkpoint.filter(|(at, _)| at.index >= summarized.index);
+        // A later term with a lower index means that all members lost entries, and have continued without them.
+        let own = checkpoint.filter(|(at, _)| *at >= summarized);
         let (at, progress) = match own.and_then(|(at, state)| Some((at, GroupState::decode(state)?))) {
             Some(own) => own,
             None => (

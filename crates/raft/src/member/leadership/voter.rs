@@ -226,7 +226,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
     /// Starts an election if one is needed. With `pre`, a quorum of `members` must grant a pre-vote first.
     pub(crate) fn campaign(self: &Arc<Self>, members: Members, pre: bool) {
         let generation = self.voting.lock().generation();
-        if !pre {
+        if !pre && !self.recovery.raft.metrics().borrow_watched().state.is_leader() {
             self.elect(generation);
         } else if self.voting.lock().wants_election(self.voting.now()) {
             drop(Rt::spawn(Arc::clone(self).run_pre_vote(members, generation)));
@@ -267,10 +267,9 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         }
         if self.recovery.raft.metrics().borrow_watched().state.is_leader() {
             // After a failed transfer openraft is still the leader, and starts no election until it has voted for
-            // another member.
-            if let Some(server) = granted.into_iter().find(|id| *id != me) {
-                self.adopt_term(Vote { server, ..vote }).await;
-            }
+            // another member. A sole voter names one that need not exist.
+            let server = granted.into_iter().find(|id| *id != me).unwrap_or(!me);
+            self.adopt_term(Vote { server, ..vote }).await;
             return;
         }
         self.elect(generation);

@@ -55,6 +55,17 @@ impl Session {
 
     /// Opens a new connection with the session's settings.
     pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
+        self.connect_to(&self.context).await
+    }
+
+    /// Opens a connection to the JetStream of the saved context `name`.
+    pub(crate) async fn jetstream_of(&self, name: &str) -> anyhow::Result<natterjack_client::JetStream> {
+        let context = crate::context::Store::open()?.load(name)?;
+        let client = self.connect_to(&context).await?;
+        Ok(natterjack_client::JetStream::new(client).with_api_prefix(&context.api_prefix()))
+    }
+
+    async fn connect_to(&self, context: &Context) -> anyhow::Result<Client> {
         let name = self.args.non_empty("connection-name").unwrap_or("natterjack");
         let options = ConnectOptions::new()
             .name(name)
@@ -62,7 +73,7 @@ impl Session {
             .connect_timeout(self.timeout)
             .subscription_messages(SUBSCRIPTION_CAPACITY)
             .reconnect_attempts(usize::MAX);
-        connect::open(&self.context, options).await
+        connect::open(context, options).await
     }
 
     /// Flushes and closes the connection, if there is one.

@@ -14,6 +14,8 @@ pub const LEVEL_RECOVERY: u32 = 3;
 pub const LEVEL_CONSUMER_SETTINGS: u32 = 4;
 /// The protocol level from which servers supply single messages and entries for a repair.
 pub const LEVEL_REPAIR: u32 = 5;
+/// The protocol level from which consumers record their workers, locks and redriven messages.
+pub const LEVEL_WORKERS: u32 = 6;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use natterjack_broker::router::message::Routed;
+use natterjack_cluster::{LEVEL_CONSUMER_SETTINGS, LEVEL_WORKERS};
+use natterjack_jetstream::ConsumerView;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, POLICY_PREFIX, PREFIX, publish_limits};
+use natterjack_jsapi::extensions::{
+    DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT, ORDER_BY, OnDeadLetter,
+};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_ordering::loops::{self, Search};
 use natterjack_ordering::policy::StreamPolicies;
+use natterjack_ordering::target;
 use natterjack_proto::Headers;
 use tokio::time::timeout;
 
@@ -67,31 +73,104 @@ impl PublishRights {
 }
 
 /// Checks that every server of the cluster can follow the log of a consumer with `config`.
-fn check_versions(host: &Host, config: &ConsumerConfig) -> Result<(), String> {
-    let Some((key, _)) = ConsumerSettings::effective(config).entries().next() else {
-        return Ok(());
-    };
-    match host.server_without_settings() {
-        Some(server) => Err(format!(
-            "{key}: not available until the server {server:?} is upgraded"
-        )),
-        None => Ok(()),
+pub(crate) fn check_versions(host: &Host, config: &ConsumerConfig) -> Result<(), String> {
+    for (key, _) in ConsumerSettings::effective(config).entries() {
+        let level = match key {
+            ON_DEAD_LETTER | ON_DISCONNECT | DEAD_LETTER_EXPIRED => LEVEL_WORKERS,
+            _ => LEVEL_CONSUMER_SETTINGS,
+        };
+        if let Some(server) = host.server_before(level) {
+            return Err(format!(
+                "{key}: not available until the server {server:?} is upgraded"
+            ));
+        }
     }
+    Ok(())
 }
 
-/// Checks the settings that a client requests. The stream reports those that are invalid in themselves.
+/// Checks the settings that a client requests. The stream reports those that are invalid in themselves. A dead-letter
+/// subject that the consumer has `before` needs no permission.
 pub(crate) fn check_requested(
     account: &JsAccount,
     rights: &PublishRights,
     config: &ConsumerConfig,
+    before: Option<&str>,
 ) -> Result<(), ApiError> {
     check_versions(&account.jetstream.host, config).map_err(errors::consumer_invalid_policy)?;
-    match ConsumerSettings::effective(config).dead_letter {
+    match ConsumerSettings::effective(config)
+        .dead_letter
+        .filter(|subject| before != Some(subject))
+    {
         Some(subject) => rights
             .check(account, &subject)
             .map_err(errors::consumer_invalid_policy),
         None => Ok(()),
     }
+}
+
+/// Checks that a consumer's own settings have those that they depend on. `config` includes the policies.
+pub(crate) fn check_complete(config: &ConsumerConfig) -> Result<(), ApiError> {
+    let (own, all) = (
+        ConsumerSettings::parse(&config.metadata).unwrap_or_default(),
+        ConsumerSettings::effective(config),
+    );
+    let problem = if own.check(config).is_err() {
+        return Ok(());
+    } else if own.on_dead_letter == Some(OnDeadLetter::Block)
+        && (all.order_by.is_none() || all.dead_letter.is_none())
+    {
+        format!("{ON_DEAD_LETTER}: \"block\" requires {ORDER_BY} and {DEAD_LETTER}")
+    } else if own.dead_letter_expired == Some(true) && all.dead_letter.is_none() {
+        format!("{DEAD_LETTER_EXPIRED}: requires {DEAD_LETTER}")
+    } else {
+        return Ok(());
+    };
+    Err(errors::consumer_invalid_policy(problem))
+}
+
+/// The configurations of the consumers of `stream`, if this server has a replica of it that answers.
+async fn consumers_of(account: &JsAccount, stream: &str) -> Option<Vec<ConsumerConfig>> {
+    let known = timeout(CONSUMERS_TIMEOUT, account.stream(stream)?.known_consumers())
+        .await
+        .ok()?;
+    let config = |view: ConsumerView| ConsumerConfig {
+        name: view.info.name,
+        ..view.info.config
+    };
+    Some(known.into_iter().map(config).collect())
+}
+
+/// Checks that the target of a consumer of `stream` keeps and confirms dead letters, as far as this server can know.
+/// Returns a warning if there is a doubt.
+pub(crate) async fn check_target(
+    account: &JsAccount,
+    stream: &str,
+    config: &ConsumerConfig,
+) -> Result<Option<String>, ApiError> {
+    let Some(subject) = ConsumerSettings::effective(config).dead_letter else {
+        return Ok(None);
+    };
+    let name =
+        target::capturing(&account.configs().streams().all(), &subject).map(|found| found.name.clone());
+    let readers = match &name {
+        Some(name) => consumers_of(account, name).await,
+        None => None,
+    };
+    let is_only_exported = name.is_none() && account.account.is_only_exported(subject.as_bytes());
+    let configs = account.configs();
+    let checked = if is_only_exported {
+        Err(target::ONLY_EXPORTED.to_owned())
+    } else {
+        target::check(
+            &configs.streams().all(),
+            stream,
+            config,
+            &subject,
+            readers.as_deref(),
+        )
+    };
+    checked
+        .map_err(|problem| errors::consumer_invalid_policy(format!("{DEAD_LETTER}: {subject:?}: {problem}")))
 }
 
 /// Checks that the dead letters of the consumer `name` do not come back to it through other streams. Knows only the
@@ -115,14 +194,9 @@ pub(crate) async fn check_loops(
                 return Err(errors::consumer_invalid_policy(text));
             }
         };
-        let mut known = Vec::new();
-        if let Some(local) = account.stream(&other) {
-            known = timeout(CONSUMERS_TIMEOUT, local.known_consumers())
-                .await
-                .unwrap_or_default();
-        }
-        known.retain(|view| other != stream || view.info.name != name);
-        consumers.insert(other, known.into_iter().map(|view| view.info.config).collect());
+        let mut known = consumers_of(account, &other).await.unwrap_or_default();
+        known.retain(|consumer| other != stream || consumer.name != name);
+        consumers.insert(other, known);
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::system;
-use natterjack_cluster::LEVEL_CONSUMER_SETTINGS;
+use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_config::Options;
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
@@ -84,10 +84,29 @@ impl Host {
         self.broker.config.load().consumer_policies.is_some()
     }
 
-    /// The name of a member of the cluster whose version has no `natterjack.*` consumer settings.
-    pub(crate) fn server_without_settings(&self) -> Option<String> {
+    /// Whether every member of the cluster is known to have [`LEVEL_WORKERS`].
+    pub(crate) fn all_record_workers(&self) -> bool {
+        let Some(peers) = self.peers().map(|peers| peers.all()) else {
+            return true;
+        };
+        let Some(members) = self
+            .jetstream()
+            .and_then(|jetstream| Some(jetstream.meta_group()?.status().members.all()))
+        else {
+            return false;
+        };
+        let is_upgraded = |id| {
+            peers
+                .iter()
+                .any(|peer| peer.id == id && peer.level >= LEVEL_WORKERS)
+        };
+        members.into_iter().all(is_upgraded) && self.server_before(LEVEL_WORKERS).is_none()
+    }
+
+    /// The name of a member of the cluster that runs a version below protocol `level`.
+    pub(crate) fn server_before(&self, level: u32) -> Option<String> {
         let mut earlier = self.peers()?.all();
-        earlier.retain(|peer| peer.is_before(LEVEL_CONSUMER_SETTINGS));
+        earlier.retain(|peer| peer.is_before(level));
         earlier.first()?;
         let members = self.jetstream()?.meta_group()?.status().members.all();
         let blocking = earlier

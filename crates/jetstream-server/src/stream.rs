@@ -2,6 +2,7 @@
 //! published.
 
 mod backlog;
+mod commit_waiters;
 mod dead_letters;
 pub(crate) mod inbox;
 mod message_trace;

@@ -10,6 +10,12 @@ pub struct Now {
 }
 
 impl Now {
+    /// The monotonic time at which the wall clock reaches `wall_ns`, and now if that has passed.
+    pub(crate) fn mono_at(self, wall_ns: i64) -> u64 {
+        self.mono_ns
+            .saturating_add(u64::try_from(wall_ns.saturating_sub(self.wall_ns)).unwrap_or(0))
+    }
+
     /// A reading with both clocks at the given nanosecond, for tests and simulations.
     #[must_use]
     pub const fn at(ns: u64) -> Self {

@@ -21,7 +21,8 @@ pub const EMPTY_REQUEST: Status = "408 Empty Request";
 pub const MALFORMED_REQUEST: Status = "408 Malformed Request";
 /// No such message.
 pub const NOT_FOUND: Status = "404 Message Not Found";
-const DAMAGED: Status = "500 Message Is Damaged";
+#[doc(hidden)]
+pub const DAMAGED: Status = "500 Message Is Damaged";
 /// No subject of a `multi_last` request has a message.
 pub const NO_RESULTS: Status = "404 No Results";
 /// A `multi_last` request matches too many subjects.

@@ -4,6 +4,7 @@
 //! they need from return values.
 
 use natterjack_jsapi::ApiError;
+use natterjack_jsapi::extensions::redrive::Location;
 use natterjack_jsapi::stream::Storage;
 use natterjack_store::Message;
 
@@ -50,6 +51,15 @@ pub struct Stored {
     pub received_ns: u64,
     /// When they were proposed to the log.
     pub proposed_ns: u64,
+}
+
+/// Importance of a log line.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Level {
+    Notice,
+    Warning,
 }
 
 /// Performs the side effects of streams and consumers. Implemented by the server's stream task and by test recorders.
@@ -115,6 +125,17 @@ pub trait Effects {
         SendResult::NoInterest
     }
 
+    /// Why a stream that gets dead letters on `to` could not confirm them, if that is known.
+    #[doc(hidden)]
+    fn dead_letter_obstacle(&self, _to: &[u8]) -> Option<&'static str> {
+        None
+    }
+    /// Deletes a dead letter of this stream, because its redriven message is finished.
+    #[doc(hidden)]
+    fn delete_dead_letter(&mut self, _location: Location) {}
+    /// Writes a line to the server's log.
+    #[doc(hidden)]
+    fn log(&mut self, _level: Level, _text: &str) {}
     /// Flushes everything sent so far, because the next step takes long.
     fn flush(&mut self) {}
 

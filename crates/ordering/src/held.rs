@@ -195,10 +195,10 @@ impl Held {
         }
     }
 
-    /// Whether the record fits a consumer with this `cursor` and these pending messages. An archive may hold anything.
-    pub fn is_consistent(&self, cursor: u64, is_pending: impl Fn(u64) -> bool) -> bool {
+    /// Whether the record fits a consumer with these skipped and pending messages. An archive may hold anything.
+    pub fn is_consistent(&self, may_wait: impl Fn(u64) -> bool, is_pending: impl Fn(u64) -> bool) -> bool {
         let mut waiting = self.skipped.iter().chain(self.tails.keys());
-        waiting.all(|seq| (1..cursor).contains(seq) && !is_pending(*seq))
+        waiting.all(|seq| may_wait(*seq) && !is_pending(*seq))
             && self.dead.keys().all(|seq| is_pending(*seq))
             && self.tails.len() == self.starts.len()
     }

@@ -16,8 +16,12 @@ use smallvec::SmallVec;
 use crate::key::{is_pattern, tail_filter, write_key};
 use crate::seq_hash::SeqHashing;
 
+mod locks;
+
 /// Skipped messages of a subject key that are known by sequence; the rest is its tail.
 pub const QUEUE_MAX: usize = 16;
+/// A consumer tracks a redriven message under its original's sequence plus this number.
+pub const REDRIVEN_MIN: u64 = 1 << 63;
 /// Messages that a consumer may skip in one turn, so that a long backlog does not hold up its stream.
 const TURN_STEPS: usize = 2048;
 /// With this many keys that have a backlog, the scan is ahead of the workers. While their acks are about to unlock
@@ -33,10 +37,12 @@ const COMMIT_DELAY_NS: u64 = 10_000_000;
 #[derive(Debug, Default, Clone, Copy)]
 struct Lane {
     hash: u32,
-    /// Pending messages; more than one only if they were delivered under another `order_by`.
+    /// Pending messages, and superseded deliveries that workers still hold.
     pending: u32,
     /// Settled messages whose commit is outstanding.
     settled: u32,
+    /// Dead letters that block the key for all but redriven messages.
+    blocks: u32,
     /// Whether its [`Backlog`] is not empty.
     has_backlog: bool,
 }
@@ -51,13 +57,40 @@ impl Lane {
 #[derive(Debug, Default)]
 struct Backlog {
     queue: VecDeque<u64>,
+    /// How many at the front of `queue` are redriven. The others ascend.
+    redriven: usize,
     tail: Option<u64>,
 }
 
 impl Backlog {
     /// The message that may be delivered.
     fn ready(&self, lane: Lane) -> Option<u64> {
-        self.queue.front().copied().filter(|_| !lane.is_locked())
+        let is_free = !lane.is_locked() && (lane.blocks == 0 || self.redriven > 0);
+        self.queue.front().copied().filter(|_| is_free)
+    }
+
+    fn position(&self, seq: u64) -> Option<usize> {
+        let redriven = self
+            .queue
+            .iter()
+            .take(self.redriven)
+            .position(|other| *other == seq);
+        redriven.or_else(|| Some(self.place_of(seq)).filter(|at| self.queue.get(*at) == Some(&seq)))
+    }
+
+    /// Where `seq` belongs among the messages that are not redriven.
+    fn place_of(&self, seq: u64) -> usize {
+        // Redriven messages have higher numbers than all others.
+        let is_redriven = |other: u64| self.redriven > 0 && other >= REDRIVEN_MIN;
+        self.queue
+            .partition_point(|other| is_redriven(*other) || *other < seq)
+    }
+
+    fn remove(&mut self, position: usize) {
+        self.queue.remove(position);
+        self.redriven = self
+            .redriven
+            .saturating_sub(usize::from(position < self.redriven));
     }
 
     fn needs_refill(&self) -> bool {
@@ -89,6 +122,15 @@ fn widen(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
 
+/// Why a key is locked apart from its pending messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lock {
+    /// A worker holds a superseded delivery.
+    Hold,
+    /// A dead letter blocks it.
+    Block,
+}
+
 /// What to do with the message at the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -116,6 +158,10 @@ pub struct Lanes {
     counts: Counts,
     /// Skipped messages that may be delivered.
     ready: BTreeSet<u64>,
+    /// Locks whose key is unknown, or is of another `order_by`. They may belong to any key.
+    strays: usize,
+    /// Whether a redriven message has been added.
+    has_redriven: bool,
     /// Lanes with a settled message, each after the barrier that commits it.
     settled: VecDeque<(u64, usize)>,
     refills: Vec<usize>,
@@ -249,6 +295,7 @@ impl Lanes {
         let lane = self.lanes[at];
         if !lane.is_locked()
             && !lane.has_backlog
+            && lane.blocks == 0
             && let Ok(entry) = self
                 .by_key
                 .find_entry(widen(lane.hash), |other| *other as usize == at)
@@ -275,7 +322,9 @@ impl Lanes {
         }
         self.update(at, |lane, backlog| {
             lane.pending = lane.pending.saturating_add(1);
-            backlog.queue.pop_front_if(|first| *first == seq);
+            if backlog.queue.front() == Some(&seq) {
+                backlog.remove(0);
+            }
         });
     }
 
@@ -286,10 +335,30 @@ impl Lanes {
             return;
         };
         let is_new = self.by_seq.try_insert(seq, at).is_ok();
-        self.update(at, |_, Backlog { queue, .. }| {
+        self.update(at, |_, backlog| {
             if is_new {
-                queue.insert(queue.partition_point(|other| *other < seq), seq);
+                backlog.queue.insert(backlog.place_of(seq), seq);
             }
+        });
+    }
+
+    /// Adds a redriven message to its lane, before all that are not.
+    pub fn enqueue_redriven(&mut self, message: &Message) {
+        let seq = message.seq().0;
+        self.has_redriven = true;
+        let Some(at) = self.open(message.subject(), message.headers()) else {
+            self.ready.insert(seq);
+            return;
+        };
+        self.by_seq.insert(seq, at);
+        self.update(at, |_, backlog| {
+            let earlier = backlog
+                .queue
+                .iter()
+                .take(backlog.redriven)
+                .filter(|other| **other < seq);
+            backlog.queue.insert(earlier.count(), seq);
+            backlog.redriven = backlog.redriven.saturating_add(1);
         });
     }
 
@@ -306,10 +375,10 @@ impl Lanes {
             return;
         };
         if self.lanes[at].has_backlog
-            && let Ok(position) = self.backlogs[at].queue.binary_search(&seq)
+            && let Some(position) = self.backlogs[at].position(seq)
         {
             return self.update(at, |_, backlog| {
-                backlog.queue.remove(position);
+                backlog.remove(position);
             });
         }
         self.settled.push_back((barrier, at));
@@ -350,6 +419,13 @@ impl Lanes {
     #[must_use]
     pub fn first_ready(&self) -> Option<u64> {
         self.ready.first().copied()
+    }
+
+    /// The oldest redriven message that may be delivered.
+    #[must_use]
+    pub fn first_redriven(&self) -> Option<u64> {
+        self.has_redriven
+            .then(|| self.ready.range(REDRIVEN_MIN..).next().copied())?
     }
 
     /// Start and pattern of a tail whose lane has no other skipped message.

@@ -35,6 +35,8 @@ pub struct Letters {
     /// Letters with a failed attempt.
     failing: usize,
     last_error: String,
+    /// Whether `last_error` has not been logged yet.
+    is_error_new: bool,
     pub stored: u64,
     pub(crate) failed_attempts: u64,
 }
@@ -127,23 +129,28 @@ impl Letters {
         (letter.at, letter.failures) = (now_ns.saturating_add(delay), letter.failures.saturating_add(1));
         self.due.insert((letter.at, seq));
         self.failed_attempts = self.failed_attempts.saturating_add(1);
-        self.last_error = error.chars().take(ERROR_CHARS_MAX).collect();
+        let error: String = error.chars().take(ERROR_CHARS_MAX).collect();
+        self.is_error_new |= error != self.last_error || (self.failing == 1 && letter.failures == 1);
+        self.last_error = error;
     }
 
-    /// Handles a reply to the copy of `seq`. Returns whether a stream has stored it. Ignores replies that are no pub
-    /// acks, since plain subscribers get the copy too.
-    pub fn on_reply(&mut self, seq: u64, reply: &[u8], now_ns: u64) -> bool {
-        let Ok(ack) = json::from_slice::<Received>(reply) else {
-            return false;
-        };
+    /// Returns the error of a failed attempt, unless that only repeats the previous one.
+    pub fn take_new_error(&mut self) -> Option<&str> {
+        std::mem::take(&mut self.is_error_new).then_some(&self.last_error)
+    }
+
+    /// Handles a reply to the copy of `seq`. Returns the domain of the stream that has stored it. Ignores replies that
+    /// are no pub acks, since plain subscribers get the copy too.
+    pub fn on_reply(&mut self, seq: u64, reply: &[u8], now_ns: u64) -> Option<String> {
+        let ack = json::from_slice::<Received>(reply).ok()?;
         if let Some(error) = &ack.error {
             self.fail(
                 seq,
                 now_ns,
                 &format!("stream {} refused the copy: {}", ack.stream, error.description),
             );
-            return false;
+            return None;
         }
-        ack.seq > 0 && !ack.stream.is_empty() && self.letters.contains_key(&seq)
+        (ack.seq > 0 && !ack.stream.is_empty() && self.letters.contains_key(&seq)).then_some(ack.domain)
     }
 }

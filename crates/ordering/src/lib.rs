@@ -13,6 +13,9 @@
 //! [`Lanes`] is the index by key. It is derived from the durable state, and rebuilt after a restart, a change of
 //! leaders, a purge or an update.
 //!
+//! [`Workers`] knows who holds each delivery. A delivery that outlives its message's turn keeps the key through a
+//! [`Lock`], and so does a dead letter that blocks it.
+//!
 //! Consumers run ahead of their log, so a crash can undo an ack. Two steps therefore wait for a commit, which a
 //! [`Barrier`] reports: unlocking a key, and publishing a dead letter. After a crash, a key thus repeats at most its
 //! latest message, and a message that has a dead letter is never delivered again.
@@ -29,11 +32,14 @@ mod letters;
 pub mod loops;
 pub mod policy;
 mod seq_hash;
+pub mod target;
 mod tracker;
+mod workers;
 
 pub use barrier::Barrier;
 pub use held::Held;
 pub use key::{TailPart, read_tail};
-pub use lanes::{Lanes, QUEUE_MAX, Verdict};
+pub use lanes::{Lanes, Lock, QUEUE_MAX, REDRIVEN_MIN, Verdict};
 pub use letters::Letters;
 pub use tracker::Tracker;
+pub use workers::{Failure, Workers};

@@ -33,7 +33,7 @@ fn transformed(source: &str, destination: &str, subject: &[u8]) -> Option<Vec<u8
 }
 
 /// The subject under which `stream` stores a message that is published on `subject`, if it captures it.
-fn captured(stream: &StreamConfig, subject: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn captured(stream: &StreamConfig, subject: &[u8]) -> Option<Vec<u8>> {
     stream
         .subjects
         .iter()
@@ -57,7 +57,7 @@ fn copied(source: &StreamSource, subject: &[u8]) -> Option<Vec<u8>> {
         .find_map(|t| transformed(&t.src, &t.dest, subject))
 }
 
-fn wants(consumer: &ConsumerConfig, subject: &[u8]) -> bool {
+pub(crate) fn wants(consumer: &ConsumerConfig, subject: &[u8]) -> bool {
     let all = consumer.filter_subjects.iter().chain([&consumer.filter_subject]);
     let mut filters = all.filter(|filter| !filter.is_empty()).peekable();
     filters.peek().is_none() || filters.any(|filter| matches(subject, filter.as_bytes()))

@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::extensions::redrive::Location;
 use natterjack_jsapi::extensions::{
     ConsumerSettings, ConsumerStatus, DeadLetterStatus, DelayedStatus, LOOK_AHEAD, OrderBy, OrderingStatus,
 };
+use natterjack_jsapi::extensions::{OnDeadLetter, OnDisconnect, WorkerStatus};
 
+use crate::Workers;
 use crate::{Barrier, Held, Lanes, Letters};
 
 /// Dead letters that may wait for their target without counting against `max_ack_pending`.
@@ -25,6 +28,20 @@ pub struct Tracker {
     pub letters: Letters,
     /// Messages whose delay has ended, and that wait for room under `max_ack_pending`.
     pub resumed: BTreeSet<u64>,
+    /// `None` unless a setting depends on what the workers hold.
+    pub workers: Option<Workers>,
+    /// Messages that are due, and wait for a worker without other deliveries.
+    pub isolated: BTreeSet<u64>,
+    /// Messages whose latest delivery a live worker has passed over.
+    pub ignored: BTreeSet<u64>,
+    /// Expired messages that are to become dead letters.
+    pub expiring: BTreeSet<u64>,
+    /// Messages that have expired unprocessed, without a dead letter.
+    pub expired: u64,
+    /// Locations of the dead letters whose redriven messages are finished.
+    pub finished: Vec<Location>,
+    /// The id of a redriven message that arrives in parts, and these.
+    pub parts: (u64, Vec<u8>),
     /// Whether the consumer is queued to start a barrier or send dead letters.
     pub is_queued: bool,
 }
@@ -40,10 +57,48 @@ impl Tracker {
             self.letters.retain(|_| false);
         }
         self.settings = settings;
+        self.expiring.clear();
         self.letters
             .retain(|seq| held.is_some_and(|held| held.dead().contains_key(&seq)));
         for seq in held.into_iter().flat_map(|held| held.dead().keys()) {
             self.add_letter(*seq);
+        }
+    }
+
+    /// Whether a setting depends on what the workers hold.
+    #[must_use]
+    pub fn needs_workers(&self) -> bool {
+        self.settings.order_by.is_some()
+            || self.settings.dead_letter.is_some()
+            || self.redelivers_on_disconnect()
+    }
+
+    #[must_use]
+    pub fn redelivers_on_disconnect(&self) -> bool {
+        self.settings.on_disconnect == Some(OnDisconnect::Redeliver)
+    }
+
+    #[must_use]
+    pub fn blocks_keys(&self) -> bool {
+        self.settings.on_dead_letter == Some(OnDeadLetter::Block) && self.settings.order_by.is_some()
+    }
+
+    #[must_use]
+    pub fn copies_expired(&self) -> bool {
+        self.settings.dead_letter_expired == Some(true) && self.settings.dead_letter.is_some()
+    }
+
+    /// Adopts the `expired` messages that are to become dead letters, beside the `held` ones that are.
+    pub fn set_expiring(&mut self, expired: BTreeSet<u64>, held: Option<&Held>) {
+        let is_dead = |seq| held.is_some_and(|held| held.dead().contains_key(&seq));
+        self.letters.retain(|seq| expired.contains(&seq) || is_dead(seq));
+        self.expiring = expired;
+    }
+
+    /// Forgets that `seq` has expired, because it is copied or removed.
+    pub fn end_expiring(&mut self, seq: u64) {
+        if self.expiring.remove(&seq) {
+            self.letters.remove(seq);
         }
     }
 
@@ -61,6 +116,9 @@ impl Tracker {
     /// Forgets a message that is acknowledged, given up or removed.
     pub fn settle(&mut self, seq: u64) {
         self.resumed.remove(&seq);
+        self.isolated.remove(&seq);
+        self.ignored.remove(&seq);
+        self.expiring.remove(&seq);
         self.letters.remove(seq);
         match &mut self.lanes {
             Some(lanes) => lanes.settle(seq, self.barrier.upcoming()),
@@ -111,7 +169,8 @@ impl Tracker {
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let deadlines = self.barrier.deadline().into_iter().chain(self.letters.deadline());
-        deadlines.min().filter(|_| !self.is_queued)
+        let deletions = (!self.finished.is_empty()).then_some(0);
+        deadlines.chain(deletions).min().filter(|_| !self.is_queued)
     }
 
     /// How many of the `delayed` messages and `dead` letters do not count against `max_ack_pending`.
@@ -126,6 +185,11 @@ impl Tracker {
     #[must_use]
     pub fn status(&self, held: Option<&Held>, delayed: usize, now_ns: u64, wall: GoTime) -> ConsumerStatus {
         let mut status = ConsumerStatus::default();
+        status.expired = self.expired;
+        if let Some(workers) = &self.workers {
+            let status = status.workers.insert(WorkerStatus::default());
+            (status.busy, status.isolated) = (workers.busy() as u64, self.isolated.len() as u64);
+        }
         if let Some(order) = &self.settings.order_by {
             let ordering = status.ordering.insert(OrderingStatus::default());
             ordering.order_by = order.to_string();

@@ -13,11 +13,11 @@ struct Extension {
     /// The token that an allow entry must have to grant the call by itself.
     name: &'static str,
     /// What replaces `tail` in the subjects of nats-server's calls with the same effect. `*` is the call's argument at
-    /// the same distance from the end, and `?` stands for every name.
+    /// the same distance from the end, `<` its last argument but one, and `?` stands for every name.
     needs: &'static [&'static str],
 }
 
-const EXTENSIONS: [Extension; 9] = [
+const EXTENSIONS: [Extension; 11] = [
     // A template's streams are named after the subjects that are published to later.
     Extension {
         tail: "STREAM.TEMPLATE.CREATE.*",
@@ -43,6 +43,17 @@ const EXTENSIONS: [Extension; 9] = [
         tail: "CONSUMER.EXPLAIN.*.*",
         name: "EXPLAIN",
         needs: &["CONSUMER.INFO.*.*"],
+    },
+    // Whoever may update a stream can also get any message into it.
+    Extension {
+        tail: "STREAM.REDRIVE.*.*",
+        name: "REDRIVE",
+        needs: &["STREAM.UPDATE.<"],
+    },
+    Extension {
+        tail: "CONSUMER.UNBLOCK.*.*",
+        name: "UNBLOCK",
+        needs: &["CONSUMER.RESET.*.*"],
     },
     Extension {
         tail: "SERVER.*.SUBSCRIPTIONSZ",
@@ -97,6 +108,7 @@ impl Extension {
         let replaced = replaced.map(|(token, argument)| match token {
             b"*" => argument,
             b"?" => b"*",
+            b"<" => tokens_from_end(subject).nth(1).unwrap_or_default(),
             _ => token,
         });
         let prefix = tokens_from_end(subject).skip(self.tail.split('.').count());

@@ -5,12 +5,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use natterjack_auth::account::Kind;
 use natterjack_auth::account::{Export, Linked, Links, ServiceImport, StreamImport};
 use natterjack_subject::is_subset;
 use parking_lot::Mutex;
 
 use super::{Account, Accounts};
 use crate::router::imports::{ImportTarget, ImportedSub};
+
 use crate::router::sub::{Sub, SubRef, Target};
 
 /// Subject of JetStream's account info.
@@ -105,6 +107,23 @@ fn create_shadows(
 fn remove_shadows(shadows: Shadows) {
     for (stream, shadow) in shadows {
         stream.exporter.unsubscribe(&shadow);
+    }
+}
+
+impl Account {
+    /// Whether a stream export covers `subject`, and no service import or leaf node takes it. A request on it then gets no
+    /// response from outside the account.
+    pub fn is_only_exported(&self, subject: &[u8]) -> bool {
+        let covers = |export: &Export| {
+            export.kind == Kind::Stream && natterjack_subject::matches(subject, export.subject.as_bytes())
+        };
+        let may_respond = |sub: &SubRef| match &sub.0.target {
+            Target::Leaf(_) | Target::Import(ImportTarget::Request(_)) => true,
+            Target::Route(remote) => remote.origin.is_some(),
+            _ => false,
+        };
+        let is_exported = self.imports.state.lock().exports.iter().any(covers);
+        is_exported && !self.sublist.read().matches(subject).plain.iter().any(may_respond)
     }
 }
 

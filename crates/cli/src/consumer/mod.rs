@@ -36,6 +36,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "consumer info" => print_selected(session, false).await,
         "consumer explain" => explain::run(session).await,
         "consumer redrive" => Box::pin(redrive::run(session)).await,
+        "consumer skip" => redrive::skip(session).await,
         "consumer state" => print_selected(session, true).await,
         "consumer rm" => remove(session).await,
         "consumer next" => next::run(session).await,

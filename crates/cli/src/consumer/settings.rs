@@ -5,6 +5,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{
     ConsumerSettings, ConsumerStatus, DEAD_LETTER, MAX_DELAYED, ORDER_BY, PREFIX,
 };
+use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_DISCONNECT, POLICY_PREFIX};
 use serde_json::{Map, Value};
 
 use crate::input::args::Args;
@@ -13,11 +14,21 @@ use crate::view::output::log;
 use crate::view::{Sheet, human};
 
 /// The flag, metadata key and label of each setting.
-const SETTINGS: [(&str, &str, &str); 3] = [
+const SETTINGS: [(&str, &str, &str); 6] = [
     ("order-by", ORDER_BY, "Order By"),
     ("dead-letter", DEAD_LETTER, "Dead Letter Subject"),
     ("max-delayed", MAX_DELAYED, "Max Delayed"),
+    ("on-dead-letter", ON_DEAD_LETTER, "On Dead Letter"),
+    ("on-disconnect", ON_DISCONNECT, "On Disconnect"),
+    (
+        "dead-letter-expired",
+        DEAD_LETTER_EXPIRED,
+        "Dead Letters of Expired",
+    ),
 ];
+
+/// Blocked keys that the state names.
+const BLOCKED_SHOWN_MAX: usize = 10;
 
 /// Whether `key` is the metadata key of a setting.
 pub(super) fn is_key(key: &str) -> bool {
@@ -39,7 +50,12 @@ pub(super) fn apply(config: &mut Value, mut before: Map<String, Value>, args: &A
             bail!("--{flag} and --no-{flag} exclude each other");
         }
         let value = if is_off {
-            None
+            let has_policy = config["metadata"]
+                .get(key.replacen(PREFIX, POLICY_PREFIX, 1))
+                .is_some();
+            has_policy.then(|| OFF.into())
+        } else if key == DEAD_LETTER_EXPIRED && args.given(flag) {
+            Some(args.is_on(flag).to_string().into())
         } else if let Some(text) = args.text(flag) {
             let text = match key {
                 MAX_DELAYED => args.number(flag)?.unwrap_or(0).to_string(),
@@ -48,7 +64,12 @@ pub(super) fn apply(config: &mut Value, mut before: Map<String, Value>, args: &A
             let mut parsed = ConsumerSettings::default();
             let valid = parsed.set(key, &text);
             valid.map_err(|error| anyhow!("--{flag}: {}", error.problem))?;
-            parsed.entries().next().map(|(_, value)| value.into())
+            Some(
+                parsed
+                    .entries()
+                    .next()
+                    .map_or_else(|| OFF.into(), |(_, value)| value.into()),
+            )
         } else {
             config["metadata"]
                 .get(key)
@@ -112,7 +133,12 @@ pub(crate) async fn request_explanation(
 /// Warns unless the server applies the settings of the consumer with this `info`. nats-server and earlier versions of
 /// Natterjack store them as plain metadata.
 pub(super) async fn warn_if_ignored(session: &Session, info: &Value) -> anyhow::Result<()> {
-    let own = own(&info["config"]);
+    let mut own = own(&info["config"]);
+    own.retain(|_, value| {
+        ![OFF, "", "wait", "continue", "false"]
+            .iter()
+            .any(|off| value == off)
+    });
     if own.is_empty() {
         return Ok(());
     }
@@ -143,6 +169,7 @@ pub(super) fn rows(sheet: &mut Sheet, config: &ConsumerConfig) {
         match (in_force, config.metadata.get(key)) {
             (Some((_, value)), Some(_)) => sheet.row(label, value),
             (Some((_, value)), None) => sheet.row(label, format!("{value} (from a policy)")),
+            (None, Some(value)) if value.is_empty() || value == OFF => sheet.row(label, OFF),
             (None, Some(value)) => sheet.row(label, format!("{value} (invalid, ignored)")),
             (None, None) => {}
         }
@@ -163,6 +190,13 @@ pub(super) fn state(status: &ConsumerStatus) -> Sheet {
             "Oldest Waiting",
             format!("sequence {seq} with key {key:?}"),
         );
+        for blocked in ordering.blocked_keys.iter().take(BLOCKED_SHOWN_MAX) {
+            sheet.row(
+                "Blocked Key",
+                format!("{:?} by sequence {}", blocked.key, blocked.seq),
+            );
+        }
+        sheet.row_if(ordering.blocked > 0, "Blocking Dead Letters", ordering.blocked);
         let reached = if ordering.look_ahead_reached {
             "reached"
         } else {
@@ -181,11 +215,20 @@ pub(super) fn state(status: &ConsumerStatus) -> Sheet {
         sheet.row("Stored", letters.stored);
         sheet.row("Not Yet Stored", letters.waiting);
         sheet.row("Failed Attempts", letters.failed_attempts);
+        sheet.row_if(
+            letters.redriven > 0,
+            "Redriven, Not Yet Processed",
+            letters.redriven,
+        );
         sheet.text("Last Error", &human::printable(&letters.last_error));
         sheet.text(
             "Next Attempt",
             &letters.next_attempt.map(human::time).unwrap_or_default(),
         );
+    }
+    if status.expired > 0 {
+        sheet.section("Expiry");
+        sheet.row("Expired Unprocessed", status.expired);
     }
     if let Some(delayed) = &status.delayed {
         sheet.section("Delayed Retries");

@@ -105,6 +105,27 @@ pub(super) const CHECKS: &[Check] = &[
         },
     },
     Check {
+        name: "blocked keys",
+        level: Level::Problem,
+        source: Source::ConsumerSettings,
+        remedy: Remedy::inspect(
+            "Fix the cause and run consumer redrive, or go on with consumer skip.",
+            Inspect::Explain,
+        ),
+        find: |s| {
+            for_each_status(s, |_, status| {
+                let ordering = status?.ordering.as_ref()?;
+                let (count, key) = (
+                    plural(ordering.blocked, "dead letter"),
+                    &ordering.blocked_keys.first()?.key,
+                );
+                Some(format!(
+                    "keys are blocked by {count}; the oldest has the key {key:?}"
+                ))
+            })
+        },
+    },
+    Check {
         name: "consumers at their look-ahead limit",
         level: Level::Problem,
         source: Source::ConsumerSettings,

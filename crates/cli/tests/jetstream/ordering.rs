@@ -134,7 +134,6 @@ fn redrive_returns_the_selected_dead_letters_of_one_consumer() {
         &server,
         "con add S OTHER --pull --dead-letter dead --filter s.in.a --defaults",
     );
-    ok(&server, "str add COPY --mirror S --defaults");
     ok(
         &server,
         "pub -J s.a one -H Nats-Msg-Id:1 -H Nats-Expected-Last-Sequence:0 -H Nats-Rollup:all -H A:b",
@@ -143,15 +142,7 @@ fn redrive_returns_the_selected_dead_letters_of_one_consumer() {
     terminate(&server, "C", 3, 3);
     terminate(&server, "OTHER", 1, 4);
     let dry = ok(&server, "con redrive S C --dry-run");
-    assert_has(
-        &dry,
-        &[
-            "3 dead letters",
-            "s.in.a: terminated",
-            "see the messages again: OTHER",
-            "again: COPY",
-        ],
-    );
+    assert_has(&dry, &["3 dead letters", "s.in.a: terminated"]);
     for (filter, count) in [
         ("--subject '*.*.b'", 2),
         ("--reason max_deliver", 0),
@@ -164,10 +155,10 @@ fn redrive_returns_the_selected_dead_letters_of_one_consumer() {
     }
     assert_has(&fails(&server, "con redrive S C"), &["--force"]);
     let first = ok(&server, "con redrive S C -f --subject s.in.b");
-    assert_has(&first, &["No other consumer", "Returned 2 dead letters"]);
-    terminate(&server, "C", 2, 4);
-    assert_eq!(json(&server, "con redrive S C -f --json")["returned"], 3);
-    assert_eq!([messages(&server, "S"), messages(&server, "DEAD")], [8, 1]);
+    assert_has(&first, &["Returned 2 dead letters"]);
+    let second = json(&server, "con redrive S C -f --json");
+    assert_eq!([&second["returned"], &second["already_returned"]], [1, 2]);
+    assert_eq!(json(&server, "con info S OTHER --json")["num_pending"], 0);
     let copy = json(&server, "con next S C --json");
     let headers = &copy["headers"];
     assert_eq!(
@@ -175,57 +166,74 @@ fn redrive_returns_the_selected_dead_letters_of_one_consumer() {
             copy["subject"],
             copy["payload"],
             headers["A"],
-            headers["Natterjack-Original-Nats-Msg-Id"]
+            headers["Nats-Msg-Id"]
         ]),
         json!(["s.in.a", "one", ["b"], ["1"]])
     );
-    assert_eq!(json(&server, "con ls DEAD --json"), json!([]));
+    ok(&server, "con next S C --count 2");
+    wait_until("the deletes", || messages(&server, "DEAD") == 1);
+    assert_eq!(messages(&server, "S"), 3);
 }
 
 #[test]
-fn redrive_keeps_what_it_cannot_return() {
+fn redrive_keeps_what_the_consumer_no_longer_reads() {
     let server = with_dead_letters("--max-msgs 2");
-    for total in [2, 4] {
-        ok(&server, "pub -J s.a x --count 2");
+    for (subject, total) in [("s.a", 2), ("s.b", 4)] {
+        ok(&server, &format!("pub -J {subject} x --count 2"));
         terminate(&server, "C", 2, total);
     }
+    ok(&server, "con edit S C --filter s.a");
     assert_has(
         &fails(&server, "con redrive S C -f"),
-        &["would discard unprocessed"],
+        &["no longer reads", "2 dead letters could not"],
     );
-    ok(&server, "str edit S --discard new -f");
-    assert_has(
-        &fails(&server, "con redrive S C -f"),
-        &["4 dead letters could not", "refused"],
-    );
-    ok(&server, "con edit S C --filter s.b");
-    assert_has(&fails(&server, "con redrive S C -f"), &["no longer reads"]);
-    assert_eq!(messages(&server, "DEAD"), 4);
+    ok(&server, "con next S C --count 2");
+    wait_until("the deletes", || messages(&server, "DEAD") == 2);
 }
 
 #[test]
-fn a_broken_redrive_doubles_nothing_after_the_duplicate_window() {
-    let users = "{user: all, password: x}, \
-                 {user: limited, password: x, permissions: {publish: {deny: \"$JS.API.STREAM.MSG.DELETE.>\"}}}";
-    let server = Server::configured(&format!(
-        "no_auth_user: all, authorization {{ users: [{users}] }}"
-    ));
-    ok(
-        &server,
-        "str add S --subjects 's.>' --dupe-window 100ms --defaults",
-    );
+fn a_new_consumer_takes_large_dead_letters_of_the_one_that_it_replaces() {
+    let server = Server::configured("max_payload: 4096");
+    ok(&server, "str add S --subjects s --defaults");
     ok(&server, "str add DEAD --subjects dead --defaults");
     ok(&server, "con add S C --pull --dead-letter dead --defaults");
-    ok(&server, "pub -J s.a x --count 150 -q");
-    terminate(&server, "C", 150, 150);
-    // The first batch is published, and its deletes time out, which outlasts the duplicate window.
-    let error = fails(
+    let payload = "x".repeat(3000);
+    ok(&server, &format!("pub -J s {payload}"));
+    terminate(&server, "C", 1, 1);
+    ok(&server, "con rm S C -f");
+    ok(
         &server,
-        "con redrive S C -f --user limited --password x --timeout 2s",
+        "con add S NEW --pull --deliver new --dead-letter dead --defaults",
     );
-    assert_has(&error, &["cannot delete dead letter"]);
-    assert_eq!([messages(&server, "S"), messages(&server, "DEAD")], [250, 150]);
-    let result = json(&server, "con redrive S C -f --json");
-    assert_eq!([&result["already_returned"], &result["returned"]], [100, 50]);
-    assert_eq!([messages(&server, "S"), messages(&server, "DEAD")], [300, 0]);
+    assert_has(
+        &ok(&server, "con redrive S NEW -f"),
+        &["deleted consumer \"C\"", "Returned 1"],
+    );
+    assert_eq!(json(&server, "con next S NEW --json")["payload"], payload);
+}
+
+#[test]
+fn a_blocked_key_is_reported_and_skipped() {
+    let server = with_dead_letters("");
+    assert_has(
+        &fails(&server, "con edit S C --on-dead-letter block"),
+        &["requires natterjack.order_by"],
+    );
+    ok(&server, "con edit S C --order-by subject --on-dead-letter block");
+    ok(&server, "pub -J s.a x --count 2");
+    terminate(&server, "C", 1, 1);
+    wait_until("the block", || {
+        json(&server, "con explain S C --json --state")["dead_letters"]["waiting"] == 0
+    });
+    assert_has(
+        &ok(&server, "con explain S C"),
+        &["sequence 1 with the key \"s.a\""],
+    );
+    assert_has(&run(&server, "doctor").out, &["blocked keys"]);
+    assert_has(&fails(&server, "con skip S C --seq 2 -f"), &["blocks no key"]);
+    assert_has(
+        &ok(&server, "con skip S C --seq 1 -f"),
+        &["Skipped 1 dead letter"],
+    );
+    terminate(&server, "C", 1, 2);
 }

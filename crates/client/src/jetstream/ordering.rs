@@ -4,10 +4,11 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, ORDER_BY, dead_letter as names};
+use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT};
 use natterjack_proto::Headers;
 
 pub use natterjack_jsapi::extensions::dead_letter::original_headers;
-pub use natterjack_jsapi::extensions::{ConsumerSettings, OrderBy};
+pub use natterjack_jsapi::extensions::{ConsumerSettings, OnDeadLetter, OnDisconnect, OrderBy};
 
 mod sealed {
     #[expect(unnameable_types, reason = "seals the trait")]
@@ -29,6 +30,18 @@ pub trait ConsumerConfigExt: sealed::Sealed + Sized {
     /// Lets `count` messages wait for a delayed retry without counting against `max_ack_pending`.
     #[must_use]
     fn max_delayed(self, count: Option<u32>) -> Self;
+
+    /// Whether a dead letter blocks its key until it is redriven or skipped.
+    #[must_use]
+    fn on_dead_letter(self, choice: Option<OnDeadLetter>) -> Self;
+
+    /// Whether the deliveries of a closed connection are repeated at once.
+    #[must_use]
+    fn on_disconnect(self, choice: Option<OnDisconnect>) -> Self;
+
+    /// Whether messages that expire unprocessed become dead letters.
+    #[must_use]
+    fn dead_letter_expired(self, is_on: Option<bool>) -> Self;
 
     /// The valid settings. In a configuration from the server, they include those of its policies.
     #[must_use]
@@ -56,6 +69,18 @@ impl ConsumerConfigExt for ConsumerConfig {
         with_metadata(self, MAX_DELAYED, count)
     }
 
+    fn on_dead_letter(self, choice: Option<OnDeadLetter>) -> Self {
+        with_metadata(self, ON_DEAD_LETTER, choice)
+    }
+
+    fn on_disconnect(self, choice: Option<OnDisconnect>) -> Self {
+        with_metadata(self, ON_DISCONNECT, choice)
+    }
+
+    fn dead_letter_expired(self, is_on: Option<bool>) -> Self {
+        with_metadata(self, DEAD_LETTER_EXPIRED, is_on)
+    }
+
     fn settings(&self) -> ConsumerSettings {
         ConsumerSettings::effective(self)
     }
@@ -71,6 +96,8 @@ pub enum DeadLetterReason {
     Terminated,
     /// A reason that this version does not know.
     Other,
+    /// It expired unprocessed.
+    Expired,
 }
 
 /// What the headers of a dead letter say about the original message.
@@ -113,6 +140,7 @@ impl DeadLetter {
             reason: match text(names::REASON)?.as_str() {
                 names::REASON_MAX_DELIVER => DeadLetterReason::MaxDeliver,
                 names::REASON_TERMINATED => DeadLetterReason::Terminated,
+                names::REASON_EXPIRED => DeadLetterReason::Expired,
                 _ => DeadLetterReason::Other,
             },
             detail: text(names::DETAIL),

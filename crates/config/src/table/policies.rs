@@ -16,7 +16,7 @@ pub(crate) static TOP: Section<Vec<ConsumerPolicy>> = Section {
         default: "",
         example: "[ { stream: ORDERS, order_by: subject } ]",
         reload: Reload::Live,
-        about: "[Order per key, dead letters and delayed retries](ordering.md#policies) for the consumers that match.",
+        about: "[Order per key, dead letters and delayed retries](ordering-reference.md#policies) for the consumers that match.",
         read: |_, value, policies, f| read_list(value, policies, f),
     }],
 };
@@ -75,6 +75,30 @@ pub(crate) static POLICY: Section<ConsumerPolicy> = Section {
             about: "Delayed retries that do not count against `max_ack_pending`.",
             read: read_setting,
         },
+        Key {
+            names: &["on_dead_letter"],
+            default: "",
+            example: "block",
+            reload: Reload::Live,
+            about: "`block` stops a key at its dead letter, and `continue` lets it go on.",
+            read: read_setting,
+        },
+        Key {
+            names: &["on_disconnect"],
+            default: "",
+            example: "redeliver",
+            reload: Reload::Live,
+            about: "`redeliver` repeats the deliveries of a closed connection at once, and `wait` after their ack wait.",
+            read: read_setting,
+        },
+        Key {
+            names: &["dead_letter_expired"],
+            default: "",
+            example: "true",
+            reload: Reload::Live,
+            about: "Whether messages that expire unprocessed become dead letters.",
+            read: read_setting,
+        },
     ],
 };
 
@@ -114,10 +138,22 @@ fn read_setting(key: &str, value: &Value, policy: &mut ConsumerPolicy, f: &mut D
     let text = match &value.kind {
         Kind::Text(text) => text.clone(),
         Kind::Integer(n) => n.to_string(),
+        Kind::Bool(is_on) => is_on.to_string(),
         _ => return f.expected(value, &format!("a string or a number for {key:?}")),
     };
     if let Err(error) = policy.settings.set(&format!("{PREFIX}{key}"), &text) {
         f.error(value, format!("{key}: {}", error.problem));
+    }
+    if key == "dead_letter"
+        && text
+            .replace("{stream}", "")
+            .replace("{consumer}", "")
+            .contains(['{', '}'])
+    {
+        f.remark(
+            value,
+            &format!("{key}: only {{stream}} and {{consumer}} are filled in"),
+        );
     }
 }
 

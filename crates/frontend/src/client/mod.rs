@@ -9,6 +9,7 @@ pub(crate) mod handshake;
 mod limits;
 pub(crate) mod login;
 mod publish;
+mod pulls;
 mod read;
 mod reconfigure;
 pub(crate) mod session;

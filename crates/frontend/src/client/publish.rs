@@ -9,6 +9,7 @@ use natterjack_auth::access::{Action, decide};
 use natterjack_broker::router::dispatcher::Mapped;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::no_responders::send_no_responders;
+use natterjack_jsapi::extensions::worker;
 use natterjack_proto::{Publish, ServerError};
 use natterjack_subject::{effort, is_valid_publish};
 
@@ -66,6 +67,11 @@ impl Session {
             .is_tracked_remotely(message.subject)
         {
             self.dispatcher.send_responder_info(message.subject, &conn);
+        }
+        if let Some(reply) = message.reply
+            && worker::is_pull(message.subject)
+        {
+            self.pulls.record(message.subject, reply);
         }
         let delivered = self.dispatcher.route(&message);
         let trace = self.dispatcher.trace.take();

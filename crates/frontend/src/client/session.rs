@@ -38,6 +38,7 @@ pub(crate) struct Session {
     /// Whether a CONNECT was accepted.
     pub(crate) connected: bool,
     pub(super) account_slot: Option<AccountSlot>,
+    pub(super) pulls: super::pulls::Pulls,
     pub(super) party: Party,
     pub(super) permissions: Option<Arc<Permissions>>,
     pub(super) publish_cache: HashMap<Box<[u8]>, Verdict>,
@@ -88,6 +89,7 @@ impl Session {
             party: Party::Client,
             permissions: config.users().default_permissions(),
             publish_cache: HashMap::new(),
+            pulls: super::pulls::Pulls::default(),
             keepalive: Keepalive::before_login(now, limits.ping_interval_ns, limits.ping_max),
             auth_deadline: config.requires_auth().then(|| now + config.auth_timeout_ns()),
             sent_first_pong: false,

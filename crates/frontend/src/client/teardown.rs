@@ -24,9 +24,13 @@ impl Session {
         };
         self.dispatcher.account.unsubscribe_all(&subs);
         subs.iter().for_each(|sub| conn.trace_unsubscribed(&sub.sid));
+        let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
+        // The workers of a server that stops go on with their messages, and answer through another one.
+        if reason != CloseReason::ServerShutdown {
+            self.pulls.announce_close(&mut self.dispatcher);
+        }
         self.flush();
         self.account_slot = None;
-        let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
         if !reason.is_slow() && !matches!(reason, CloseReason::WriteError | CloseReason::ReadError) {
             let _timed_out = timeout(LINGER, drain(&conn)).await;
         }

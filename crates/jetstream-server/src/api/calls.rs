@@ -91,7 +91,7 @@ pub(super) fn check_body(request: &Request, call: &ApiCall<'_>) -> Result<(), Ap
     let must_be_empty = matches!(
         call,
         ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. }
-    );
+    ) && super::redrive::response_kind(&request.suffix).is_none();
     let needs_body = matches!(
         call,
         ApiCall::StreamMsgGet { .. } | ApiCall::StreamMsgDelete { .. }

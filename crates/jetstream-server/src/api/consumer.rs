@@ -3,6 +3,7 @@
 use natterjack_jetstream::consumer::{Reason, check_group_name};
 use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::request::{ConsumerList, Pause, Reset, Unpin};
 use natterjack_jsapi::{ApiError, GoTime, Nanos, errors, headers, response, versioning};
 use natterjack_net::clock;
@@ -113,7 +114,12 @@ impl StreamApiRequest {
             let reasons: serde_json::Value = reasons.iter().map(reason).collect();
             // Remove the closing brace to append a field. The info object is never empty.
             json.pop();
-            if let Some(status) = cx.group.consumers().status(id, now) {
+            if let Some(status) = cx
+                .group
+                .consumers()
+                .status(id, now)
+                .filter(|status| *status != ConsumerStatus::default())
+            {
                 let fields = natterjack_jsapi::json::to_vec(&status);
                 json.push(b',');
                 json.extend_from_slice(&fields[1..fields.len() - 1]);

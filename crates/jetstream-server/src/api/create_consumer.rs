@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use natterjack_jetstream::{Admitted, Command, Form, Outcome, StreamGroup, check_form};
 use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest};
+use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::extensions::publish_limits::with_dead_letter;
 use natterjack_jsapi::extensions::{DEAD_LETTER, POLICY_PREFIX};
 use natterjack_jsapi::{ApiCall, ApiError, errors};
@@ -26,7 +27,8 @@ use natterjack_subject::names::random_name;
 use super::cluster::forwarding::Forward;
 use super::stream_request::{ApiEvent, StreamApiRequest};
 use super::{ApiTask, Request};
-use crate::consumer_settings::{check_loops, check_requested};
+use crate::consumer_settings::{check_complete, check_loops, check_requested, check_target, check_versions};
+use crate::stream::outbox::Outbox;
 use crate::stream::task::consumer_creation::{Creation, propose_consumer, start_reader};
 use crate::stream::task::reads::{Consistency, Read};
 use crate::stream::task::{ServedBy, StreamContext, StreamTask};
@@ -106,13 +108,16 @@ impl ApiTask {
         // Most requests name no dead-letter subject, and need not be parsed twice. An escape could hide the key.
         let text = String::from_utf8_lossy(&request.body);
         let may_loop = text.contains(DEAD_LETTER) || text.contains("\\u");
-        let mut loops = Ok(());
+        let mut target = Ok(None);
         if let Some(params) = may_loop.then(|| with_dead_letter(&request.body)).flatten() {
             let name = names.consumer.as_ref().unwrap_or(&params.config.name);
-            loops = check_loops(&self.account, stream_name, name, &params.config).await;
+            target = match check_loops(&self.account, stream_name, name, &params.config).await {
+                Ok(()) => check_target(&self.account, stream_name, &params.config).await,
+                Err(error) => Err(error),
+            };
         }
         let creation = ConsumerCreation {
-            loops,
+            target,
             api: StreamApiRequest::new(&self.account, request, call),
             names,
             sourcing: SourcingKind::NotSourcing,
@@ -133,8 +138,8 @@ fn error_without_stream(request: &Request, stream: &str, names: &CreateNames, st
 pub(crate) struct ConsumerCreation {
     api: StreamApiRequest,
     names: CreateNames,
-    /// The result of the search for a loop of dead letters.
-    loops: Result<(), ApiError>,
+    /// The result of the checks of the dead-letter subject, which may be a warning.
+    target: Result<Option<String>, ApiError>,
     /// Known once the request is validated.
     sourcing: SourcingKind,
 }
@@ -236,14 +241,33 @@ impl ConsumerCreation {
     /// to wait for the upgrade of another server; an existing consumer then keeps what they had set.
     fn check_settings(&self, cx: &mut StreamContext, config: &mut ConsumerConfig) -> Result<bool, ApiError> {
         config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
-        check_requested(&self.api.account, &self.api.request.rights, config)?;
-        self.loops.clone()?;
+
         let name = if config.durable_name.is_empty() {
             &config.name
         } else {
             &config.durable_name
         }
         .clone();
+        let recorded = cx
+            .group
+            .consumers()
+            .lookup(&name)
+            .and_then(|id| cx.group.consumers().config(id));
+        let before = recorded.and_then(|old| ConsumerSettings::effective(old).dead_letter);
+        check_requested(
+            &self.api.account,
+            &self.api.request.rights,
+            config,
+            before.as_deref(),
+        )?;
+        if before != ConsumerSettings::effective(config).dead_letter
+            && let Some(doubt) = self.target.clone()?
+        {
+            let (account, stream) = (&cx.stream.account, &cx.stream.name);
+            Outbox::warn(&format!(
+                "Dead letters of consumer '{account} > {stream} > {name}': {doubt}"
+            ));
+        }
         let recorded = cx
             .group
             .consumers()
@@ -257,21 +281,12 @@ impl ConsumerCreation {
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
         cx.apply_policies(&name, config);
-        let has_policies = || {
-            cx.outbox
-                .host
-                .broker
-                .config
-                .load()
-                .consumer_policies
-                .as_deref()
-                .is_some_and(|all| !all.is_empty())
-        };
-        let must_wait = has_policies() && cx.outbox.host.server_without_settings().is_some();
+        let must_wait = check_versions(&cx.outbox.host, config).is_err();
         if must_wait {
             config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
             config.metadata.extend(recorded);
         }
+        check_complete(config)?;
         Ok(!must_wait)
     }
 

@@ -31,6 +31,7 @@ impl StreamApiRequest {
 
     fn find_message(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
         let params = parse_msg_get(&self.request, self.account.is_strict())?;
+        cx.group.check_last_get(&params)?;
         let found = match direct::find(cx.group.store(), &params) {
             Some(found) => found,
             None if direct::is_damaged(cx.group.store(), &params) => {

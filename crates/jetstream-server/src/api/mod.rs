@@ -19,6 +19,7 @@ mod message;
 mod missing_stream;
 mod pending;
 mod queue;
+mod redrive;
 mod stream;
 mod stream_request;
 mod template;
@@ -227,14 +228,14 @@ impl ApiTask {
     async fn handle(&mut self, request: &Request) {
         if let Err(cause) = catch_async(self.handle_call(request)).await {
             let error = report_panic(&cause);
-            if let Some(call) = ApiCall::parse(&request.suffix) {
+            if let Some(call) = redrive::parse_call(&request.suffix) {
                 self.respond_error(request, call.response(), &error);
             }
         }
     }
 
     async fn handle_call(&mut self, request: &Request) {
-        let Some(call) = ApiCall::parse(&request.suffix) else {
+        let Some(call) = redrive::parse_call(&request.suffix) else {
             return moves::handle_account_move(&self.account, request).await;
         };
         // As in nats-server. Otherwise a republished message or a publish ack could reset a consumer.

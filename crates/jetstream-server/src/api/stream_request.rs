@@ -57,7 +57,7 @@ impl StreamApiRequest {
         Self {
             account: Arc::clone(account),
             request: request.clone(),
-            kind: call.response(),
+            kind: super::redrive::response_kind(&request.suffix).unwrap_or_else(|| call.response()),
         }
     }
 

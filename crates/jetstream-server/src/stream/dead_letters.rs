@@ -1,16 +1,21 @@
 //! The inbox on which a stream receives the pub acks of its consumers' dead letters.
 
+mod deletion;
+
 use std::sync::{Arc, Weak};
 
 use natterjack_broker::account::Account;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
+use natterjack_jsapi::extensions::redrive::Location;
 use natterjack_net::mailbox::ByteReservation;
 use natterjack_subject::names::nuid;
+use tokio::sync::mpsc;
 
 use super::Stream;
 use super::task::StreamContext;
+use crate::host::Host;
 use crate::time;
 
 /// Subscribes with the first dead letter, so that other streams announce no interest, and unsubscribes when dropped.
@@ -20,6 +25,8 @@ pub(crate) struct DeadLetterInbox {
     account: Arc<Account>,
     /// The prefix of the reply subjects, and the subscription to them.
     subscription: Option<(String, Arc<Sub>)>,
+    /// The queue of the task that deletes finished dead letters, from the first of them on.
+    deletions: Option<mpsc::Sender<Location>>,
 }
 
 impl DeadLetterInbox {
@@ -28,7 +35,19 @@ impl DeadLetterInbox {
             stream: Arc::downgrade(stream),
             account: Arc::clone(account),
             subscription: None,
+            deletions: None,
         }
+    }
+
+    /// Deletes a dead letter in the background. If that fails, the next redrive learns that it is finished.
+    pub(super) fn delete(&mut self, host: &Arc<Host>, location: Location) {
+        let Some(stream) = self.stream.upgrade().filter(|_| !location.stream.is_empty()) else {
+            return;
+        };
+        let queue = self
+            .deletions
+            .get_or_insert_with(|| deletion::start(host, &self.account, stream.name.clone()));
+        let _full = queue.try_send(location);
     }
 
     /// The reply subject for the dead letter of message `seq` of a consumer.

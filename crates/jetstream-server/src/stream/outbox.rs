@@ -9,12 +9,16 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::system;
 use natterjack_jetstream::consumer::WaitingPulls;
+use natterjack_jetstream::effect::Level;
 use natterjack_jetstream::{Delivery, Effects, SendResult, Stored};
+use natterjack_jsapi::extensions::redrive::Location;
 use natterjack_jsapi::stream::Storage;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::mailbox::Backpressure;
 use natterjack_net::{clock, log};
+use natterjack_ordering::target;
 
+use super::commit_waiters::CommitWaiters;
 use super::dead_letters::DeadLetterInbox;
 use crate::host::Host;
 use crate::timings::Stopwatch;
@@ -36,6 +40,7 @@ pub(crate) struct Outbox {
     pub(crate) moved_pulls: Option<Vec<(u32, WaitingPulls)>>,
     /// Set in the outbox of a stream's task.
     pub(super) dead_letters: Option<DeadLetterInbox>,
+    pub(crate) commits: CommitWaiters,
 }
 
 impl Outbox {
@@ -48,6 +53,7 @@ impl Outbox {
             stopwatch: Stopwatch::default(),
             moved_pulls: None,
             dead_letters: None,
+            commits: CommitWaiters::default(),
         }
     }
 
@@ -87,6 +93,13 @@ impl Outbox {
             }
         } else {
             SendResult::NoInterest
+        }
+    }
+
+    /// Logs a warning that clients can cause any number of times.
+    pub(crate) fn warn(text: &str) {
+        if log::passes_rate_limit(text) {
+            tracing::warn!("{text}");
         }
     }
 
@@ -199,6 +212,9 @@ impl Effects for Outbox {
     }
 
     fn send(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
+        if self.commits.confirm(to) {
+            return SendResult::Taken { bytes: 0 };
+        }
         self.send_as(Role::Reply, to, reply, headers, payload)
     }
 
@@ -219,6 +235,27 @@ impl Effects for Outbox {
         };
         let reply = inbox.reply_subject(consumer, seq);
         self.publish(to, Some(reply.as_bytes()), headers, payload)
+    }
+
+    fn dead_letter_obstacle(&self, to: &[u8]) -> Option<&'static str> {
+        let account = Some(&self.dispatcher.account).filter(|account| account.is_only_exported(to))?;
+        let account = self.host.jetstream()?.account(&account.name)?;
+        let is_captured =
+            target::capturing(&account.configs().streams().all(), &String::from_utf8_lossy(to)).is_some();
+        (!is_captured).then_some(target::ONLY_EXPORTED)
+    }
+
+    fn delete_dead_letter(&mut self, location: Location) {
+        if let Some(inbox) = self.dead_letters.as_mut().filter(|_| self.host.serves_clients()) {
+            inbox.delete(&self.host, location);
+        }
+    }
+
+    fn log(&mut self, level: Level, text: &str) {
+        match level {
+            Level::Notice => tracing::info!("{text}"),
+            _ => Self::warn(text),
+        }
     }
 
     fn has_interest(&self, subject: &[u8], group: Option<&[u8]>) -> bool {

@@ -36,6 +36,7 @@ use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
+use natterjack_jsapi::extensions::worker;
 use natterjack_net::panics::{catch, catch_async};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 use natterjack_net::timer::Timer;
@@ -71,6 +72,8 @@ const ITEM_STEPS: usize = 16;
 /// Interval of the checks whether an overloaded store has caught up.
 const OVERLOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// Interval of the checks whether the other servers are upgraded, nanoseconds.
+const VERSION_CHECK_INTERVAL_NS: u64 = 250_000_000;
 /// Number of tokens in a v1 flow control subject.
 const FLOW_TOKENS: usize = 5;
 
@@ -92,6 +95,8 @@ pub(crate) struct StreamTask {
     pub(super) pulls: Pulls,
     pub(super) upkeep: Upkeep,
     overflow: Overflow,
+    /// When to check next whether all servers read what consumers record, monotonic; `None` once they do.
+    version_check_at: Option<u64>,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
     ended: Option<Reply<Ended>>,
@@ -130,6 +135,7 @@ impl StreamTask {
             pulls: Pulls::default(),
             upkeep: Upkeep::default(),
             overflow: Overflow::default(),
+            version_check_at: Some(0),
             fast_batches: Vec::new(),
             ended: None,
         };
@@ -233,6 +239,11 @@ impl StreamTask {
         let bytes = inbox.bytes;
         let now = time::now();
         let mut published = 0;
+        if self.version_check_at.is_some_and(|at| at <= now.mono_ns) {
+            let has_older = !self.cx.outbox.host.all_record_workers();
+            self.cx.group.set_older_servers(has_older);
+            self.version_check_at = has_older.then(|| now.mono_ns.saturating_add(VERSION_CHECK_INTERVAL_NS));
+        }
         let replicas = self.cx.group.stream().config().num_replicas;
         self.cx
             .outbox
@@ -331,7 +342,16 @@ impl StreamTask {
 
     fn on_pull(&mut self, inbox: &Inbox, buffered: &BufferedMessage) {
         let message = inbox.message(buffered);
-        let (Some(reply), Some(id)) = (message.reply, self.cx.consumer_in(message.subject, 6)) else {
+        let Some(id) = self.cx.consumer_in(message.subject, 6) else {
+            return;
+        };
+        let Some(reply) = message.reply else {
+            if message.headers() == worker::LEFT {
+                self.cx
+                    .group
+                    .consumers()
+                    .on_workers_left(id, time::now(), message.payload());
+            }
             return;
         };
         if self.pulls.divert_if_remote(&mut self.cx, id, &message, false) {

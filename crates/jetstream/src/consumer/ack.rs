@@ -11,6 +11,9 @@ use crate::clock::Now;
 use crate::command::push_range;
 use crate::effect::Effects;
 
+/// Longest text of a term that a dead letter gets, bytes.
+const TERM_BYTES_MAX: usize = 512;
+
 /// Effects of an acknowledgement on the stream, beyond the consumer's own state.
 #[derive(Debug, Default)]
 pub(crate) struct AckEffects {
@@ -64,14 +67,6 @@ impl AckCounts {
     }
 }
 
-/// Sequences of the delivery that an ack names.
-const fn sequences(ack: &AckSubject<'_>) -> SequencePair {
-    SequencePair {
-        consumer: ack.consumer_seq,
-        stream: ack.stream_seq,
-    }
-}
-
 impl Consumers {
     /// Handles an acknowledgement for consumer `id`.
     pub fn on_ack(
@@ -109,6 +104,15 @@ impl Consumer {
         self.idle_since = Some(now.mono_ns).filter(|_| !self.is_push() || !self.active);
         let kind = AckKind::parse(body);
         self.ack_counts.add(&kind);
+        let ack = &AckSubject {
+            stream_seq: self.number_in(ack),
+            ..*ack
+        };
+        if self.tracker.is_some() && !self.on_answer(now, ack, &kind) {
+            // A confirmed term would promise that the message does not come again.
+            outcome.wants_reply &= !matches!(kind, AckKind::Term(_));
+            return outcome;
+        }
         match kind {
             AckKind::Ack => self.apply_ack(now, ack, true, &mut outcome, fx),
             AckKind::Next(pull) => {
@@ -129,9 +133,18 @@ impl Consumer {
         outcome
     }
 
+    /// Sequences of the delivery that an ack names.
+    fn sequences(&self, ack: &AckSubject<'_>) -> SequencePair {
+        SequencePair {
+            consumer: ack.consumer_seq,
+            stream: self.state.original(ack.stream_seq),
+        }
+    }
+
     /// Whether the consumer has delivered the message that an ack names, judged by its stream sequence.
     fn was_delivered(&self, ack: &AckSubject<'_>) -> bool {
         ack.stream_seq < self.state.next_sseq.max(self.no_match_before)
+            || self.state.is_redriven(ack.stream_seq)
     }
 
     /// Applies an acknowledgement. A termination counts as one but is not sampled.
@@ -166,7 +179,10 @@ impl Consumer {
                     .map(|p| p.sent_ns)
                     .filter(|_| sampled)
                 {
-                    self.sample_ack(now, sequences(ack), ack.delivered, sent, fx);
+                    self.sample_ack(now, self.sequences(ack), ack.delivered, sent, fx);
+                }
+                if self.state.is_redriven(sseq) && !self.state.is_dead(sseq) {
+                    self.unblock(self.state.original(sseq));
                 }
                 self.change(Change::Ack { sseq });
                 self.cancel_redelivery(sseq);
@@ -221,7 +237,10 @@ impl Consumer {
     /// Whether `max_ack_pending` is reached.
     pub(crate) fn is_at_limit(&self) -> bool {
         let max = usize::try_from(self.config.max_ack_pending).unwrap_or(0);
-        max > 0 && self.acks() && self.state.pending.len() >= max.saturating_add(self.uncounted())
+        let holds = self.state.extras.as_ref().map_or(0, |extras| extras.holds.len());
+        max > 0
+            && self.acks()
+            && self.state.pending.len().saturating_add(holds) >= max.saturating_add(self.uncounted())
     }
 
     pub(crate) fn cancel_redelivery(&mut self, sseq: u64) {
@@ -247,7 +266,7 @@ impl Consumer {
         if !is_in_range || !self.state.pending.contains(sseq) || self.state.is_dead(sseq) {
             return;
         }
-        self.advise_nak(now, sequences(ack), ack.delivered, fx);
+        self.advise_nak(now, self.sequences(ack), ack.delivered, fx);
         if self.mark_dead_if_exhausted(now, sseq, fx) {
             return;
         }
@@ -312,11 +331,13 @@ impl Consumer {
         if !self.acks() {
             return;
         }
-        if !self.mark_dead(ack.stream_seq, Some(reason)) {
+        let delivery = self.sequences(ack);
+        let text = &reason.as_bytes()[..reason.floor_char_boundary(TERM_BYTES_MAX)];
+        if !self.mark_dead(ack.stream_seq, Some(text)) {
             self.apply_ack(now, ack, false, outcome, fx);
         }
         // nats-server sends the advisory whether or not the ack counted.
-        self.advise_term(now, sequences(ack), ack.delivered, reason, fx);
+        self.advise_term(now, delivery, ack.delivered, reason, fx);
     }
 }
 

@@ -173,6 +173,16 @@ impl Consumers {
         consumer.held_pending = None;
         consumer.redeliver.clear();
         consumer.redeliver_set.clear();
+        if !consumer.is_remote
+            && consumer
+                .tracker
+                .as_ref()
+                .is_some_and(|tracker| tracker.settings.dead_letter.is_some())
+        {
+            consumer.change(delta::Change::Round {
+                n: super::machine::wall_ns(now),
+            });
+        }
         consumer.recount(store);
         consumer.restart_ack_waits(now);
         consumer.runnable = true;

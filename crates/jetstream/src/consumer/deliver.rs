@@ -6,6 +6,7 @@ use std::ops::{ControlFlow, Range};
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::extensions::redrive::REDRIVEN_HEADER;
 use natterjack_store::{LoadError, Message, MsgStore, Seq};
 
 use super::machine::Consumer;
@@ -27,9 +28,9 @@ const REPAIR_POLL_NS: u64 = 250_000_000;
 const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 
 /// The message to deliver next, with its delivery count.
-struct NextMessage {
-    message: Message,
-    count: u64,
+pub(super) struct NextMessage {
+    pub(super) message: Message,
+    pub(super) count: u64,
 }
 
 /// A wait for the repair of damaged messages. All that are known at its start share it, so that a lost segment does not
@@ -135,6 +136,10 @@ impl Consumer {
                 return (StopReason::Idle, released);
             };
             let seq = next.message.seq().0;
+            if self.tracker.is_some() && self.pass_expired(&next) {
+                budget.messages = budget.messages.saturating_sub(1);
+                continue;
+            }
             if !self.send_message(now, &next, fx, scratch) {
                 return (StopReason::Idle, released);
             }
@@ -147,15 +152,19 @@ impl Consumer {
     }
 
     fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<NextMessage> {
+        self.resume_isolated();
         while let Some(sseq) = self.redeliver.front().copied().or_else(|| self.resume_delayed()) {
             let count = self.state.count(sseq).max(1).saturating_add(1);
             let max = u64::try_from(self.config.max_deliver).unwrap_or(u64::MAX);
-            if count > max {
+            if count.saturating_sub(self.state.excused(sseq)) > max {
                 self.pop_redelivery();
                 self.on_max_deliver(now, sseq, count.saturating_sub(1), fx);
                 continue;
             }
-            match store.load(Seq(sseq)) {
+            if self.isolate(sseq, count) {
+                continue;
+            }
+            match self.load(store, sseq) {
                 Ok(message) => return Some(NextMessage { message, count }),
                 Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
                 Err(_) => {}
@@ -306,7 +315,7 @@ impl Consumer {
             stream: &[],
             consumer: &[],
             delivered: next.count,
-            stream_seq: next.message.seq().0,
+            stream_seq: self.state.original(next.message.seq().0),
             consumer_seq: self.state.next_cseq,
             timestamp_ns: next.message.ts_ns(),
             pending,
@@ -344,8 +353,15 @@ impl Consumer {
             let size = message.payload().len().to_string();
             crate::stream::push_header(&mut scratch.extra, "Nats-Msg-Size", size.as_bytes());
         }
+        if self.state.is_redriven(message.seq().0) {
+            crate::stream::push_header(&mut scratch.extra, REDRIVEN_HEADER, b"true");
+        }
         let size = delivery_size(message, scratch, headers_only);
+        let is_alone = self.must_be_alone(message.seq().0, next.count);
         let request = if self.is_push() {
+            if !self.subscriber_has_room(now, is_alone) {
+                return false;
+            }
             if self.is_over_rate(now, size) {
                 // Freeze the pending count at the time the message starts to wait.
                 self.held_pending = Some(pending).filter(|_| is_first_delivery);
@@ -353,7 +369,10 @@ impl Consumer {
             }
             None
         } else {
-            let Some(at) = self.pick_request(now, size, fx) else {
+            let requests = self.waiting.len();
+            let Some(at) = self.pick_request(now, size, is_alone, fx) else {
+                // The idle worker may be gone, and then other messages go first.
+                self.runnable |= is_alone && self.waiting.len() < requests;
                 // Requests with `no_wait` do not wait to become eligible either.
                 self.end_requests(now, true, fx);
                 return false;
@@ -398,14 +417,8 @@ impl Consumer {
         true
     }
 
-    fn record_delivery(
-        &mut self,
-        now: Now,
-        next: &NextMessage,
-        request: Option<usize>,
-        size: u64,
-        fx: &mut dyn Effects,
-    ) {
+    /// Makes `next` pending under the next consumer sequence.
+    pub(super) fn take_message(&mut self, next: &NextMessage) {
         let sseq = next.message.seq().0;
         let cseq = self.state.next_cseq;
         if next.count == 1 {
@@ -424,6 +437,22 @@ impl Consumer {
             cseq,
             count: next.count,
         });
+    }
+
+    fn record_delivery(
+        &mut self,
+        now: Now,
+        next: &NextMessage,
+        request: Option<usize>,
+        size: u64,
+        fx: &mut dyn Effects,
+    ) {
+        let (sseq, cseq) = (next.message.seq().0, self.state.next_cseq);
+        let is_alone = self.must_be_alone(sseq, next.count);
+        self.take_message(next);
+        if self.tracker.is_some() {
+            self.record_sent(now, sseq, cseq, request, is_alone);
+        }
         self.last_delivered_wall = Some(GoTime(now.wall_ns));
         if self.acks() {
             let due = now.mono_ns.saturating_add(self.working_time_ns(next.count));

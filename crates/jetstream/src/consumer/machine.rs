@@ -251,6 +251,9 @@ impl Consumer {
 
     /// Applies a change and records it for the log.
     pub(crate) fn change(&mut self, change: Change<'_>) {
+        if self.tracker.is_some() && !self.is_remote {
+            self.before_change(change);
+        }
         self.state.apply(self.config.ack_policy, change);
         if !self.is_unlogged {
             change.encode(&mut self.deltas);
@@ -306,10 +309,11 @@ impl Consumer {
     /// longer matches the filters.
     pub(crate) fn drop_removed_messages(&mut self, store: &dyn MsgStore) -> bool {
         let pending = self.state.pending.iter().map(|p| p.sseq);
-        let known: BTreeSet<u64> = pending.chain(self.state.redelivered.keys().copied()).collect();
+        let settled = self.state.redelivered.keys().chain(&self.state.extras().copied);
+        let known: BTreeSet<u64> = pending.chain(settled.copied()).collect();
         let mut has_stale_pending = false;
         for sseq in known {
-            match store.load(Seq(sseq)) {
+            match self.load(store, sseq) {
                 Ok(message) => has_stale_pending |= !self.filters.matches(message.subject()),
                 Err(LoadError::Lost) => {}
                 Err(_) => self.change(Change::Removed { sseq }),
@@ -333,6 +337,7 @@ impl Consumer {
             pending.sent_ns = now.mono_ns;
             self.next_due = self.next_due.min(pending.due_ns);
         }
+        self.rebuild_workers(now);
     }
 
     /// Ack wait of the `count`-th delivery.
@@ -342,7 +347,7 @@ impl Consumer {
 
     /// Whether retention must keep message `seq` on `subject` for this consumer.
     pub(crate) fn needs(&self, seq: u64, subject: &[u8]) -> bool {
-        if !self.filters.matches(subject) {
+        if !self.filters.matches(subject) || self.is_copied(seq) {
             return false;
         }
         let is_undelivered = seq >= self.cursor()

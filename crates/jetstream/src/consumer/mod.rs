@@ -31,6 +31,7 @@ use natterjack_subject::FilterTrie;
 
 use crate::clock::Now;
 use crate::effect::Effects;
+use crate::effect::Level;
 pub(crate) use ack::AckEffects;
 pub use ack::{AckCounts, AckOutcome};
 pub(crate) use admin::clamp_replicas;
@@ -41,6 +42,7 @@ use ids::NextId;
 use machine::ConsumerParts;
 pub(crate) use machine::filter_set;
 pub use machine::{Consumer, Names};
+use natterjack_jsapi::extensions::ConsumerSettings;
 use persistence::checkpoint::{decode_list, decode_tail, encode_list};
 pub(crate) use persistence::checkpoint::{put, put_bytes, take, take_bytes};
 pub(crate) use persistence::delta::{decode_reset, reset as reset_change};
@@ -77,6 +79,10 @@ pub struct Consumers {
     filtered: FilterTrie<u32>,
     /// Consumers without filters.
     unfiltered: Vec<u32>,
+    /// Consumers that have or had `natterjack.*` settings.
+    with_settings: BTreeSet<u32>,
+    /// Whether another server may be unable to read all changes.
+    pub(crate) has_older_servers: bool,
     /// Consumers whose pending messages may no longer match their filters, after a filter update.
     stale_pending: BTreeSet<u32>,
     deadlines: BTreeSet<(u64, u32)>,
@@ -318,6 +324,8 @@ impl Consumers {
     }
 
     fn index(&mut self, consumer: &Consumer) {
+        self.with_settings
+            .extend(consumer.tracker.as_ref().map(|_| consumer.id));
         if consumer.filters.is_all() {
             self.unfiltered.push(consumer.id);
         }
@@ -334,6 +342,7 @@ impl Consumers {
             self.filtered.remove(filter, id);
         }
         self.unfiltered.retain(|u| *u != id);
+        self.with_settings.remove(&id);
     }
 
     /// Updates the configuration of a consumer. Returns whether its filters changed.
@@ -368,7 +377,19 @@ impl Consumers {
                 .into_iter()
                 .for_each(|sseq| consumer.queue_redelivery(sseq));
         }
-        consumer.replace_config(config);
+        let (before, after) = (
+            ConsumerSettings::effective(&consumer.config),
+            ConsumerSettings::effective(&config),
+        );
+        if before != after {
+            let text = format!(
+                "changes its settings from {} to {}",
+                before.describe(),
+                after.describe()
+            );
+            consumer.log(Level::Notice, &text, fx);
+        }
+        consumer.replace_config(config, now);
         consumer.runnable = true;
         if refiltered {
             consumer.apply_new_filters(store);

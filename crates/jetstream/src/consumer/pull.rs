@@ -3,6 +3,7 @@
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::ack::parse_pull;
 use natterjack_jsapi::consumer::PriorityPolicy;
+use natterjack_jsapi::extensions::worker;
 use natterjack_jsapi::request::Pull;
 
 use super::machine::Consumer;
@@ -17,6 +18,8 @@ const INTEREST_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
 #[derive(Debug, Clone)]
 pub(crate) struct WaitingPull {
     pub(crate) reply: Vec<u8>,
+    /// The id of the worker that receives on `reply`.
+    pub(crate) worker: u64,
     /// Messages still wanted.
     pub(crate) remaining: u64,
     /// The part of `remaining` that the client did not ask for, such as the default batch of 1. Statuses omit it.
@@ -106,6 +109,7 @@ impl Consumer {
         self.extend_pin(now, &pull);
         self.waiting.push_back(WaitingPull {
             reply: reply.to_vec(),
+            worker: worker::id(reply),
             remaining: count(pull.batch).max(1),
             implicit_batch: u64::from(pull.batch <= 0),
             bytes: count(pull.max_bytes),
@@ -232,8 +236,14 @@ impl Consumer {
     }
 
     /// Picks the first eligible request for a message of `size` bytes, and ends requests that cannot take it.
-    pub(crate) fn pick_request(&mut self, now: Now, size: u64, fx: &mut dyn Effects) -> Option<usize> {
-        let mut at = 0;
+    pub(crate) fn pick_request(
+        &mut self,
+        now: Now,
+        size: u64,
+        is_alone: bool,
+        fx: &mut dyn Effects,
+    ) -> Option<usize> {
+        let (mut at, reserved) = (0, self.reserved_worker());
         while at < self.waiting.len() {
             if self.waiting[at].is_expired(now) {
                 let w = self.waiting.remove(at)?;
@@ -249,7 +259,7 @@ impl Consumer {
                 send_status(fx, &w.reply, "423 Nats-Wrong-Pin-Id", &w.pending_headers());
                 continue;
             }
-            if !self.is_eligible(at) {
+            if !self.is_eligible(at) || !self.request_has_room(now, at, is_alone, reserved) {
                 at = at.saturating_add(1);
                 continue;
             }

@@ -1,6 +1,7 @@
 //! Push consumers: interest in the deliver subject, heartbeats, flow control.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::worker;
 
 use super::machine::Consumer;
 use crate::clock::Now;
@@ -56,6 +57,8 @@ impl Consumer {
             self.flow = FlowControl::new(&self.config);
             self.flow.next_heartbeat = now.mono_ns.saturating_add(self.flow.heartbeat);
             self.runnable = true;
+        } else {
+            self.on_worker_left(now, worker::id(self.config.deliver_subject.as_bytes()));
         }
     }
 

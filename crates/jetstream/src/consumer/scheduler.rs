@@ -188,6 +188,9 @@ impl Consumers {
         let counted = std::mem::take(&mut consumer.counted_bytes);
         self.changed_bytes = self.changed_bytes.saturating_sub(counted);
         consumer.is_dirty = false;
+        if self.has_older_servers && consumer.tracker.is_some() {
+            consumer.deltas = delta::for_older_servers(&consumer.deltas);
+        }
         let taken = TakenChanges {
             id,
             changes: std::mem::take(&mut consumer.deltas),
@@ -225,6 +228,8 @@ impl Consumers {
     /// Like [`Self::restored`], for one consumer.
     pub(super) fn restore(&mut self, id: u32, store: &mut dyn MsgStore, now: Now) {
         if let Some(consumer) = self.local_mut(id) {
+            // A worker may still hold a message that was removed.
+            consumer.rebuild_workers(now);
             let has_stale_pending = consumer.drop_removed_messages(store);
             consumer.recount(store);
             consumer.restart_ack_waits(now);

@@ -22,6 +22,11 @@ impl Consumer {
             self.runnable = true;
             self.advise_pause(now, fx);
         }
+        if let Some(workers) = self.workers_mut()
+            && workers.grows_at.take_if(|at| *at <= now.mono_ns).is_some()
+        {
+            self.runnable = true;
+        }
         if self.next_due <= now.mono_ns {
             self.queue_due_redeliveries(now, fx);
         }
@@ -41,7 +46,7 @@ impl Consumer {
     }
 
     /// Replaces the configuration, and applies the new ack wait to messages that are already pending.
-    pub(crate) fn replace_config(&mut self, config: ConsumerConfig) {
+    pub(crate) fn replace_config(&mut self, config: ConsumerConfig, now: Now) {
         let known: Vec<(u64, u64)> = self.state.pending.iter().map(|p| (p.sseq, p.due_ns)).collect();
         let counts = known.iter().map(|(sseq, _)| self.state.count(*sseq));
         let counts: Vec<u64> = counts.collect();
@@ -49,6 +54,13 @@ impl Consumer {
         let before = waiters(self);
         self.config = config;
         self.load_settings();
+        if self
+            .tracker
+            .as_ref()
+            .is_some_and(|tracker| tracker.needs_workers() != tracker.workers.is_some())
+        {
+            self.rebuild_workers(now);
+        }
         let after = waiters(self);
         for ((sseq, due), (old, new)) in known.into_iter().zip(before.into_iter().zip(after)) {
             // Dead letters and messages that wait for room have no timer.
@@ -60,9 +72,9 @@ impl Consumer {
 
     /// Queues messages whose ack wait has expired for redelivery, in ascending order.
     fn queue_due_redeliveries(&mut self, now: Now, fx: &mut dyn Effects) {
+        let mut next = self.extend_ack_waits(now);
         self.count_ack_waits_as_activity(now.mono_ns);
         let mut due: Vec<u64> = Vec::new();
-        let mut next = u64::MAX;
         for pending in self.state.pending.iter() {
             if pending.due_ns <= now.mono_ns {
                 due.push(pending.sseq);
@@ -82,7 +94,7 @@ impl Consumer {
                 continue;
             }
             let count = self.state.count(sseq);
-            if once && !self.redeliver_set.contains(&sseq) {
+            if once && !self.redeliver_set.contains(&sseq) && self.charged(sseq) > 0 {
                 // As in nats-server, `max_deliver: 1` is enforced here; higher limits are enforced when a client pulls.
                 self.runnable |= self.is_at_limit();
                 self.on_max_deliver(now, sseq, count, fx);
@@ -166,6 +178,7 @@ impl Consumer {
             self.pull_deadline(),
             self.inactive_at(),
             self.tracker.as_ref().and_then(|tracker| tracker.deadline()),
+            self.workers().and_then(|workers| workers.grows_at),
         ]
         .into_iter()
         .flatten()
@@ -181,6 +194,9 @@ impl Consumer {
         quiet: bool,
         fx: &mut dyn Effects,
     ) {
+        if self.tracker.is_some() {
+            self.forget_expired(sseq);
+        }
         if let Ok(at) = self.last_list.seqs.binary_search(&sseq) {
             self.last_list.seqs.remove(at);
             self.num_pending = self.num_pending.saturating_sub(1);

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
+use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::{Batch, Committed, EntryBody, Purge, RecordView, Removed, Seq, flags, seeded};
 use natterjack_subject::Filter;
@@ -12,6 +13,7 @@ use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::consumer::{CONSUMER_DELETED, Consumers, Created};
 use crate::effect::Effects;
+use crate::effect::Level;
 
 /// Collects the messages that the store removes while an entry is applied.
 #[derive(Default)]
@@ -154,7 +156,18 @@ impl StreamGroup {
             .iter()
             .filter_map(covering_rollup)
             .for_each(|at| removed_counts[at] = removed_counts[at].saturating_add(1));
+        let is_marker = |record: &RecordView<'_>| record.flags() & flags::MARKER != 0;
+        let records = batch
+            .records()
+            .map(|(_, record)| record)
+            .take_while(|_| !rollups.is_empty());
+        let markers: Vec<Seq> = records.filter(is_marker).map(RecordView::seq).collect();
         for one in &removed.messages {
+            if !markers.is_empty()
+                && covering_rollup(one).is_some_and(|at| markers.binary_search(&rollups[at].0).is_ok())
+            {
+                self.consumers.count_expired(one.0.0, &one.1, fx);
+            }
             let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1);
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);
         }
@@ -252,7 +265,11 @@ impl StreamGroup {
                 Outcome::Done
             }
             Command::Expire { ranges } => {
-                self.remove_ranges(&ranges, now, fx);
+                let removed = self.remove_ranges(&ranges);
+                for (seq, subject) in &removed.messages {
+                    self.consumers.count_expired(seq.0, subject, fx);
+                }
+                self.notify_removed(removed, false, now, fx);
                 self.stream.expiring = false;
                 // Followers never query expiries, so drop the entries of removed messages here.
                 self.stream.late_ttls.next_ns(self.stream.store.as_ref());
@@ -293,7 +310,8 @@ impl StreamGroup {
                     }
                 }
                 if !(self.is_following() && seeded::has("finished-kept")) {
-                    self.remove_ranges(&remove, now, fx);
+                    let removed = self.remove_ranges(&remove);
+                    self.notify_removed(removed, false, now, fx);
                 }
                 Outcome::Done
             }
@@ -315,6 +333,18 @@ impl StreamGroup {
             self.consumers
                 .apply_create(created, self.stream.store.as_mut(), now);
             self.consumers.advise_paused(created.id, now, fx);
+            let settings = ConsumerSettings::effective(&created.config);
+            if let Some(consumer) = self
+                .consumers
+                .get(created.id)
+                .filter(|_| !settings.is_empty() && !created.config.durable_name.is_empty())
+            {
+                consumer.log(
+                    Level::Notice,
+                    &format!("is created with the settings {}", settings.describe()),
+                    fx,
+                );
+            }
         }
         Outcome::Consumer(created.id)
     }
@@ -325,14 +355,14 @@ impl StreamGroup {
         }
     }
 
-    fn remove_ranges(&mut self, ranges: &[(u64, u64)], now: Now, fx: &mut dyn Effects) {
+    fn remove_ranges(&mut self, ranges: &[(u64, u64)]) -> RemovedMessages {
         let mut removed = RemovedMessages::new(!self.skips_consumer_events() && !self.consumers.is_empty());
         for (first, last) in ranges {
             for seq in *first..=*last {
                 self.stream.store.remove(Seq(seq), false, &mut removed);
             }
         }
-        self.notify_removed(removed, false, now, fx);
+        removed
     }
 
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {

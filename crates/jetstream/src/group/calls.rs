@@ -9,6 +9,7 @@ use natterjack_store::{Seq, seeded};
 use super::publish::interest_in;
 use super::{Outcome, StreamGroup, Ticket};
 use bytes::Bytes;
+use natterjack_jsapi::request::MsgGet;
 
 use crate::clock::Now;
 use crate::command::{Command, push_range};
@@ -189,6 +190,9 @@ impl StreamGroup {
     /// Runs due timers: redeliveries, heartbeats, expired messages, inactive consumers.
     pub fn on_tick(&mut self, now: Now, fx: &mut dyn Effects) {
         if self.is_following() {
+            if self.consumers.copies_expired() {
+                self.take_expired(now, EXPIRE_MAX);
+            }
             return self.tick_served(now, fx);
         }
         for id in self.consumers.on_tick(now, fx) {
@@ -222,7 +226,7 @@ impl StreamGroup {
         if self.stream.expiring {
             return;
         }
-        let due = self.stream.expired(now.wall_ns, EXPIRE_MAX);
+        let due = self.take_expired(now, EXPIRE_MAX);
         if due.is_empty() {
             return;
         }
@@ -252,19 +256,22 @@ impl StreamGroup {
     /// When the next timer is due, monotonic.
     pub fn next_deadline_ns(&mut self, now: Now) -> Option<u64> {
         if self.is_following() {
-            return self.served_deadline_ns();
+            let expiry = self
+                .consumers
+                .copies_expired()
+                .then(|| self.expiry_deadline_ns(now));
+            return self
+                .served_deadline_ns()
+                .into_iter()
+                .chain(expiry.flatten())
+                .min();
         }
         let expiry = if self.stream.expiring {
             None
         } else {
-            self.stream.next_expiry_ns()
+            self.expiry_deadline_ns(now)
         };
-        let scheduled = self.stream.schedules.next_ns();
-        let expiry = expiry.into_iter().chain(scheduled).min();
-        let expiry = expiry.map(|at| {
-            let left = u64::try_from(at.saturating_sub(now.wall_ns)).unwrap_or(0);
-            now.mono_ns.saturating_add(left)
-        });
+        let scheduled = self.stream.schedules.next_ns().map(|at| now.mono_at(at));
         // Changes that become due while an entry is in flight go into the next entry.
         let is_idle = self.in_flight.is_empty();
         let changes = self.changes_due.filter(|_| is_idle);
@@ -283,6 +290,7 @@ impl StreamGroup {
             changes,
             removal_retry,
             expiry,
+            scheduled,
             batches,
             fast_batches,
         ]
@@ -317,6 +325,23 @@ impl StreamGroup {
         (last > self.stream.overlay.last_seq.0).then_some(Seq(last))
     }
 
+    /// Checks that a request for the last messages of subjects cannot miss a damaged one.
+    ///
+    /// # Errors
+    /// The damaged message that may be a later one.
+    #[doc(hidden)]
+    pub fn check_last_get(&mut self, request: &MsgGet) -> Result<(), ApiError> {
+        if self.stream.store.last_unindexed().is_none() {
+            return Ok(());
+        }
+        let subjects = request.multi_last.iter().chain([&request.last_by_subj]);
+        for subject in subjects.filter(|subject| !subject.is_empty()) {
+            let last = self.stream.store.last_for(subject.as_bytes());
+            self.stream.check_known_last(last.unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
     /// Checks that message `seq` may be deleted.
     ///
     /// # Errors
@@ -325,7 +350,14 @@ impl StreamGroup {
         if self.stream.config.sealed {
             return Err(errors::STREAM_SEALED);
         }
-        if self.stream.config.deny_delete {
+        // The deletion of a damaged message accepts its loss, which a bucket must allow too.
+        let is_damaged = || {
+            matches!(
+                self.stream.store.load(Seq(seq)),
+                Err(natterjack_store::LoadError::Lost)
+            )
+        };
+        if self.stream.config.deny_delete && !is_damaged() {
             return Err(errors::stream_msg_delete_failed("message delete not permitted"));
         }
         if !crate::stream::is_stored(self.stream.store.as_ref(), Seq(seq)) {

@@ -177,6 +177,8 @@ pub struct StreamGroup {
     /// During replay: the messages to remove at its end, after a change of retention or consumers.
     deferred_release: Option<apply::Release>,
     changes_due: Option<u64>,
+    /// While expired messages wait for their dead letters: when they are checked next, monotonic, and their number.
+    kept_expired: Option<(u64, usize)>,
     /// Reason why the log refused messages, while later ones are still in flight.
     refusal: Option<String>,
     applied: LogIndex,
@@ -245,6 +247,7 @@ impl StreamGroup {
             removals_done: 0,
             deferred_release: None,
             changes_due: None,
+            kept_expired: None,
             refusal: None,
             applied: LogIndex(0),
             last_awaited: Seq::ZERO,

@@ -1,6 +1,7 @@
 //! Handles published messages and sends pub acks.
 
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
+use natterjack_jsapi::extensions::dead_letter::is_dead_letter;
 use natterjack_jsapi::pub_ack::{self, PubAck};
 use natterjack_jsapi::stream::Retention;
 use natterjack_jsapi::{ApiError, GoTime, errors, headers};
@@ -61,13 +62,24 @@ impl StreamGroup {
             self.publish_batched(now, id, message, fx);
             return None;
         }
-        let verdict = self.decide(now, message);
+        // A dead letter must not vanish, and its sender repeats it until it gets an ack.
+        let config = &self.stream.config;
+        let is_letter = (config.no_ack || config.retention == Retention::Interest)
+            && message.reply.is_some()
+            && is_dead_letter(message.headers);
+        let verdict = if is_letter && !self.destination(now, message.subject).1 {
+            Verdict::Refused(errors::stream_store_failed(
+                "no consumer has interest in the dead letter",
+            ))
+        } else {
+            self.decide(now, message)
+        };
         if let Verdict::Refused(error) = &verdict
             && [errors::ACCOUNT_RESOURCES_EXCEEDED, errors::INSUFFICIENT_RESOURCES].contains(error)
         {
             fx.out_of_room(error, self.stream.config.storage);
         }
-        let reply = message.reply.filter(|_| !self.stream.config.no_ack);
+        let reply = message.reply.filter(|_| !self.stream.config.no_ack || is_letter);
         // MQTT subscribers receive a retained message before it is stored; one that comes too late for that must find it.
         if reply.is_none() || message.subject.starts_with(b"$MQTT.rmsgs.") {
             self.last_awaited = self.stream.overlay.last_seq;

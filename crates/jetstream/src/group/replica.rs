@@ -25,7 +25,7 @@ use super::groups::Groups;
 use super::{Outcome, StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{AppliedConsumers, CONSUMER_DELETED, Consumers, LEADERSHIP_CHANGE, own_group_size};
+use crate::consumer::{AppliedConsumers, CONSUMER_DELETED, LEADERSHIP_CHANGE, own_group_size};
 use crate::effect::Effects;
 
 /// State that only a replicated stream has.
@@ -55,7 +55,7 @@ impl StreamGroup {
             consumers: AppliedConsumers::decode(&mut bytes.as_slice()).unwrap_or_default(),
             ..ReplicationState::default()
         }));
-        self.consumers = Consumers::new(self.names.clone());
+        self.consumers = follower::empty_consumers(self.names.clone(), 0, &self.consumers);
         self.stream.dedup.track_in_flight_separately();
         self.restoring = true;
     }
@@ -104,7 +104,7 @@ impl StreamGroup {
         let mut bytes = Vec::new();
         replica.consumers.encode(&mut bytes);
         let store = self.stream.store.as_mut();
-        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me, &self.consumers);
         if !seeded::has("consumers-forgotten") {
             let _intact = self.consumers.decode(&mut bytes.as_slice(), store, now);
         }
@@ -162,7 +162,7 @@ impl StreamGroup {
         self.retry_changes.clear();
         self.retry_barriers.clear();
         self.consumers.end_requests(LEADERSHIP_CHANGE, fx);
-        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me, &self.consumers);
         let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];
         waiters.extend(self.in_flight.drain(..).map(|(_, _, waiters)| waiters));
         waiters.extend(self.closed.drain(..).map(|(_, waiters)| waiters));

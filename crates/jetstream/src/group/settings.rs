@@ -1,10 +1,67 @@
-//! The stream's part in the `natterjack.*` settings of its consumers: commit barriers, and the acks of dead letters.
+//! The stream's part in the `natterjack.*` settings of its consumers: commit barriers, dead letters and redrives.
 
 use super::StreamGroup;
 use crate::clock::Now;
 use crate::effect::Effects;
+use natterjack_jsapi::extensions::redrive::Redrive;
+use natterjack_store::Due;
+
+/// Interval at which expired messages are checked while they wait for their dead letters, nanoseconds.
+const KEPT_POLL_NS: u64 = 250_000_000;
 
 impl StreamGroup {
+    /// Sets whether another server of the cluster may run a version below protocol level 6. The consumers then do not log
+    /// which worker holds a delivery.
+    #[doc(hidden)]
+    pub const fn set_older_servers(&mut self, has_older_servers: bool) {
+        self.consumers.has_older_servers = has_older_servers;
+    }
+
+    /// Handles a redrive request for consumer `id`, and returns the state of its dead letter.
+    ///
+    /// # Errors
+    /// Why the consumer cannot take the message.
+    #[doc(hidden)]
+    pub fn redrive(&mut self, id: u32, request: &Redrive, now: Now) -> Result<&'static str, &'static str> {
+        self.consumers
+            .redrive(id, request, self.stream.store.as_ref(), now)
+    }
+
+    /// Sends an empty message to `reply` once the changes of consumer `id` so far are committed.
+    #[doc(hidden)]
+    pub fn confirm_changes(&mut self, id: u32, reply: &[u8], fx: &mut dyn Effects) {
+        self.confirm_when_committed(id, Some(reply), fx);
+    }
+
+    /// Returns up to `max` expired messages that may be removed, and starts the dead letters of the others.
+    pub(super) fn take_expired(&mut self, now: Now, max: usize) -> Vec<Due> {
+        let (due_at, kept_before) = self.kept_expired.unwrap_or_default();
+        if due_at > now.mono_ns {
+            return Vec::new();
+        }
+        let mut due = self
+            .stream
+            .expired(now.wall_ns, max.saturating_add(kept_before.min(max)));
+        if due.is_empty() && self.kept_expired.is_none() {
+            return due;
+        }
+        let kept = self.consumers.on_expired(&due, self.stream.store.as_ref(), now);
+        // A follower waits for the leader to remove them.
+        let is_waiting = !kept.is_empty() || (self.is_following() && !due.is_empty());
+        self.kept_expired = is_waiting.then(|| (now.mono_ns.saturating_add(KEPT_POLL_NS), kept.len()));
+        due.retain(|due| !kept.contains(&due.seq.0));
+        due.truncate(max);
+        due
+    }
+
+    /// When [`Self::take_expired`] is due, monotonic.
+    pub(super) fn expiry_deadline_ns(&mut self, now: Now) -> Option<u64> {
+        if let Some((due_at, _)) = self.kept_expired {
+            return Some(due_at);
+        }
+        Some(now.mono_at(self.stream.next_expiry_ns()?))
+    }
+
     /// Sends the dead letters and starts the barriers that are due. Returns whether there were any.
     pub(super) fn run_trackers(&mut self, now: Now, fx: &mut dyn Effects) -> bool {
         let queued = std::mem::take(&mut self.consumers.due_trackers);

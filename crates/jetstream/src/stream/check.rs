@@ -134,7 +134,26 @@ impl Stream {
 
     fn check_expected_subject(&mut self, message: &Incoming<'_>) -> Result<(), ApiError> {
         match expected_of_subject(message)? {
-            Some(expected) => expected.check(self.last_of(expected.subject)),
+            Some(expected) => {
+                let last = self.last_of(expected.subject);
+                self.check_known_last(last)?;
+                expected.check(last)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if a later message than `last` may have the same subject, and awaits its repair. Without other replicas there is
+    /// nothing to wait for.
+    pub(crate) fn check_known_last(&self, last: Seq) -> Result<(), ApiError> {
+        match self
+            .store
+            .last_unindexed()
+            .filter(|seq| *seq > last && self.config.num_replicas > 1)
+        {
+            Some(seq) => Err(errors::stream_general(format_args!(
+                "message {seq} is damaged, and its subject is unknown"
+            ))),
             None => Ok(()),
         }
     }

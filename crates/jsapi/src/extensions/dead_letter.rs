@@ -21,7 +21,7 @@ pub const SUBJECT: &str = "Natterjack-Dead-Letter-Subject";
 pub const TIME_STAMP: &str = "Natterjack-Dead-Letter-Time-Stamp";
 /// How often the original was delivered.
 pub const DELIVERIES: &str = "Natterjack-Dead-Letter-Deliveries";
-/// [`REASON_MAX_DELIVER`] or [`REASON_TERMINATED`].
+/// [`REASON_MAX_DELIVER`], [`REASON_TERMINATED`] or [`REASON_EXPIRED`].
 pub const REASON: &str = "Natterjack-Dead-Letter-Reason";
 /// The text that the worker sent with its term, if any.
 pub const DETAIL: &str = "Natterjack-Dead-Letter-Detail";
@@ -34,6 +34,11 @@ pub const ORIGINAL_PREFIX: &str = "Natterjack-Original-";
 pub const REASON_MAX_DELIVER: &str = "max_deliver";
 /// A worker has terminated the original.
 pub const REASON_TERMINATED: &str = "terminated";
+/// The original has expired unprocessed.
+pub const REASON_EXPIRED: &str = "expired";
+/// Stands for the text of a term in the dead letter of an expired message. A worker's text is UTF-8, so it differs.
+#[doc(hidden)]
+pub const EXPIRED: &[u8] = b"\xff";
 /// Highest value of [`HOPS`]. A message that would exceed it is in a loop, and is not published again.
 pub const HOPS_MAX: u64 = 8;
 
@@ -83,6 +88,13 @@ fn needs_renaming(line: &[u8]) -> bool {
 #[doc(hidden)]
 #[must_use]
 pub fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
+    headers_of_round(original, origin, 0)
+}
+
+/// Like [`headers`]. A `round` other than 0 tells the dead letter from earlier ones of the same message and consumer.
+#[doc(hidden)]
+#[must_use]
+pub fn headers_of_round(original: &[u8], origin: &Origin<'_>, round: u64) -> Option<Vec<u8>> {
     let (first, fields) = lines(original);
     let (mut out, mut hops) = (first.to_vec(), 0);
     for line in fields {
@@ -114,7 +126,10 @@ pub fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
         seq,
         ..
     } = origin;
-    let id = format!("{stream}.{consumer}.{}.{seq}", origin.consumer_created.0);
+    let mut id = format!("{stream}.{consumer}.{}.{seq}", origin.consumer_created.0);
+    if round != 0 {
+        id = format!("{id}.{round:x}");
+    }
     push(MSG_ID, id.as_bytes());
     push(STREAM, stream.as_bytes());
     push(CONSUMER, consumer.as_bytes());
@@ -122,19 +137,27 @@ pub fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
     push(SUBJECT, origin.subject);
     push(TIME_STAMP, origin.stored.to_string().as_bytes());
     push(DELIVERIES, origin.deliveries.to_string().as_bytes());
-    push(
-        REASON,
-        origin
-            .term
-            .map_or(REASON_MAX_DELIVER, |_| REASON_TERMINATED)
-            .as_bytes(),
-    );
-    if let Some(text) = origin.term.filter(|text| !text.is_empty()) {
+    let reason = match origin.term {
+        None => REASON_MAX_DELIVER,
+        Some(EXPIRED) => REASON_EXPIRED,
+        Some(_) => REASON_TERMINATED,
+    };
+    push(REASON, reason.as_bytes());
+    if let Some(text) = origin.term.filter(|text| !text.is_empty() && *text != EXPIRED) {
         push(DETAIL, text);
     }
     push(HOPS, hops.saturating_add(1).to_string().as_bytes());
     out.extend_from_slice(LINE_END);
     Some(out)
+}
+
+/// Whether a message with the header block `block` is a dead letter.
+#[doc(hidden)]
+#[must_use]
+pub fn is_dead_letter(block: &[u8]) -> bool {
+    lines(block)
+        .1
+        .any(|line| matches!(line.strip_prefix(STREAM.as_bytes()), Some([b':', ..])))
 }
 
 /// Returns the header block of the original of a dead letter with the header block `block`; empty if it had no headers.

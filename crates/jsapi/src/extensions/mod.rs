@@ -17,7 +17,10 @@
 pub mod dead_letter;
 #[doc(hidden)]
 pub mod publish_limits;
+pub mod redrive;
 mod status;
+#[doc(hidden)]
+pub mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +30,7 @@ use natterjack_subject::is_valid_literal;
 
 use crate::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
 use crate::subjects::is_reserved_destination;
-pub use status::{ConsumerStatus, DeadLetterStatus, DelayedStatus, OrderingStatus};
+pub use status::{BlockedKey, ConsumerStatus, DeadLetterStatus, DelayedStatus, OrderingStatus, WorkerStatus};
 
 /// Prefix of the metadata keys that a client sets.
 pub const PREFIX: &str = "natterjack.";
@@ -39,6 +42,15 @@ pub const ORDER_BY: &str = "natterjack.order_by";
 pub const DEAD_LETTER: &str = "natterjack.dead_letter";
 /// Metadata key of [`ConsumerSettings::max_delayed`].
 pub const MAX_DELAYED: &str = "natterjack.max_delayed";
+
+/// Metadata key of [`ConsumerSettings::on_dead_letter`].
+pub const ON_DEAD_LETTER: &str = "natterjack.on_dead_letter";
+/// Metadata key of [`ConsumerSettings::on_disconnect`].
+pub const ON_DISCONNECT: &str = "natterjack.on_disconnect";
+/// Metadata key of [`ConsumerSettings::dead_letter_expired`].
+pub const DEAD_LETTER_EXPIRED: &str = "natterjack.dead_letter_expired";
+/// The value that turns a setting off, also if a policy sets it. An empty value does the same.
+pub const OFF: &str = "none";
 
 /// Largest value of [`MAX_DELAYED`].
 pub const MAX_DELAYED_LIMIT: u32 = 100_000;
@@ -127,6 +139,51 @@ impl fmt::Display for OrderBy {
     }
 }
 
+/// What happens to a key when one of its messages becomes a dead letter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnDeadLetter {
+    /// The key's next message is delivered.
+    Continue,
+    /// The key waits until the dead letter is redriven and acknowledged, or skipped.
+    Block,
+}
+
+impl fmt::Display for OnDeadLetter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Continue => "continue",
+            Self::Block => "block",
+        })
+    }
+}
+
+/// What happens to the deliveries of a worker whose connection closes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnDisconnect {
+    /// They are repeated after their ack wait.
+    Wait,
+    /// They are repeated at once.
+    Redeliver,
+}
+
+impl fmt::Display for OnDisconnect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Wait => "wait",
+            Self::Redeliver => "redeliver",
+        })
+    }
+}
+
+/// The one of two `choices` that is written as `value`.
+fn choose<T: fmt::Display>(key: &str, value: &str, [one, other]: [T; 2]) -> Result<T, SettingError> {
+    let error = SettingError::new(key, format!("{value:?} is not \"{one}\" or \"{other}\""));
+    let is_chosen = |choice: &T| choice.to_string().eq_ignore_ascii_case(value);
+    [one, other].into_iter().find(is_chosen).ok_or(error)
+}
+
 /// The `natterjack.*` settings of a consumer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -137,6 +194,12 @@ pub struct ConsumerSettings {
     pub dead_letter: Option<String>,
     /// How many messages may wait for a NAK's delay or a backoff without counting against `max_ack_pending`.
     pub max_delayed: Option<u32>,
+    /// Whether a dead letter blocks its key. Needs `order_by` and `dead_letter`.
+    pub on_dead_letter: Option<OnDeadLetter>,
+    /// Whether the deliveries of a closed connection wait for their ack wait.
+    pub on_disconnect: Option<OnDisconnect>,
+    /// Whether messages that expire unprocessed become dead letters. Needs `dead_letter`.
+    pub dead_letter_expired: Option<bool>,
 }
 
 impl ConsumerSettings {
@@ -183,8 +246,24 @@ impl ConsumerSettings {
     /// The key is unknown, or the value is bad.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let invalid = |problem: &str| SettingError::new(key, format!("{value:?} {problem}"));
+        let value_if_on = Some(value).filter(|value| !value.is_empty() && *value != OFF);
         match key {
-            ORDER_BY => self.order_by = Some(value.parse()?),
+            ORDER_BY => self.order_by = value_if_on.map(str::parse).transpose()?,
+            DEAD_LETTER if value_if_on.is_none() => self.dead_letter = None,
+            MAX_DELAYED if value_if_on.is_none() => self.max_delayed = None,
+            ON_DEAD_LETTER => {
+                let choices = [OnDeadLetter::Continue, OnDeadLetter::Block];
+                self.on_dead_letter = value_if_on.map(|value| choose(key, value, choices)).transpose()?;
+            }
+            ON_DISCONNECT => {
+                let choices = [OnDisconnect::Wait, OnDisconnect::Redeliver];
+                self.on_disconnect = value_if_on.map(|value| choose(key, value, choices)).transpose()?;
+            }
+            DEAD_LETTER_EXPIRED => {
+                self.dead_letter_expired = value_if_on
+                    .map(|value| choose(key, value, [true, false]))
+                    .transpose()?;
+            }
             DEAD_LETTER => {
                 let has_blank = value.contains(|c: char| c.is_whitespace() || c.is_control());
                 if has_blank || value.len() > TEXT_BYTES_MAX || !is_valid_literal(value.as_bytes()) {
@@ -202,7 +281,10 @@ impl ConsumerSettings {
                 self.max_delayed = Some(count.ok_or_else(problem)?);
             }
             _ => {
-                let problem = format!("unknown setting, expected {ORDER_BY}, {DEAD_LETTER} or {MAX_DELAYED}");
+                let problem = format!(
+                    "unknown setting, expected {ORDER_BY}, {DEAD_LETTER}, {MAX_DELAYED}, {ON_DEAD_LETTER}, \
+                     {ON_DISCONNECT} or {DEAD_LETTER_EXPIRED}"
+                );
                 return Err(SettingError::new(key, problem));
             }
         }
@@ -241,8 +323,28 @@ impl ConsumerSettings {
             (ORDER_BY, self.order_by.as_ref().map(OrderBy::to_string)),
             (DEAD_LETTER, self.dead_letter.clone()),
             (MAX_DELAYED, self.max_delayed.map(|n| n.to_string())),
+            (
+                ON_DEAD_LETTER,
+                self.on_dead_letter.map(|choice| choice.to_string()),
+            ),
+            (ON_DISCONNECT, self.on_disconnect.map(|choice| choice.to_string())),
+            (
+                DEAD_LETTER_EXPIRED,
+                self.dead_letter_expired.map(|is_on| is_on.to_string()),
+            ),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// The settings as `key=value`, for a log line.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let entries = self
+            .entries()
+            .map(|(key, value)| format!("{}={value}", &key[PREFIX.len()..]));
+        let text = entries.collect::<Vec<_>>().join(" ");
+        if text.is_empty() { OFF.to_owned() } else { text }
     }
 
     /// Replaces the `natterjack.*` keys of `metadata` with these settings.

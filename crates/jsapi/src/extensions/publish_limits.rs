@@ -15,7 +15,7 @@ pub const HEADER: &str = "Natterjack-Publish-Limits";
 
 /// The part of an API subject after `$JS.API.` or `$JS.<domain>.API.`.
 #[inline]
-fn call(subject: &[u8]) -> Option<&[u8]> {
+pub(super) fn call(subject: &[u8]) -> Option<&[u8]> {
     let rest = subject.strip_prefix(b"$JS.")?;
     let after_domain = || rest[rest.iter().position(|b| *b == b'.')?..].strip_prefix(b".API.");
     rest.strip_prefix(b"API.").or_else(after_domain)

@@ -13,6 +13,10 @@ go_struct! {
         dead_letters: Option<DeadLetterStatus> => "dead_letters", omit;
         /// Delayed retries.
         delayed: Option<DelayedStatus> => "delayed", omit;
+        /// The workers, if a setting depends on what they hold.
+        workers: Option<WorkerStatus> => "workers", omit;
+        /// Messages that expired unprocessed and without a dead letter, since this server began to serve the consumer.
+        expired: u64 => "expired", omit;
     }
 }
 
@@ -34,6 +38,34 @@ go_struct! {
         look_ahead: u64 => "look_ahead", omit;
         /// Whether the consumer has stopped at that limit.
         look_ahead_reached: bool => "look_ahead_reached", keep;
+        /// Dead letters that block their keys.
+        blocked: u64 => "blocked", omit;
+        /// The oldest 100 of them.
+        blocked_keys: Vec<BlockedKey> => "blocked_keys", omit;
+    }
+}
+
+go_struct! {
+    /// A dead letter that blocks its key.
+    #[non_exhaustive]
+    pub struct BlockedKey: "BlockedKey" {
+        /// The original's stream sequence.
+        seq: u64 => "seq", keep;
+        /// The key.
+        key: String => "key", keep;
+    }
+}
+
+go_struct! {
+    /// The workers of a consumer. A worker is the inbox of pull requests, or the deliver subject.
+    #[non_exhaustive]
+    pub struct WorkerStatus: "WorkerStatus" {
+        /// Workers with unanswered deliveries.
+        busy: u64 => "busy", keep;
+        /// Unanswered deliveries whose message is settled, removed or delivered again. They keep their keys locked.
+        superseded: u64 => "superseded", keep;
+        /// Messages that wait for a worker without other deliveries.
+        isolated: u64 => "isolated", keep;
     }
 }
 
@@ -53,6 +85,10 @@ go_struct! {
         last_error: String => "last_error", omit;
         /// When the next attempt is due.
         next_attempt: Option<GoTime> => "next_attempt", omit;
+        /// JetStream domain of the stream that stored the latest copy.
+        domain: String => "domain", omit;
+        /// Redriven messages that are not processed yet.
+        redriven: u64 => "redriven", omit;
     }
 }
 

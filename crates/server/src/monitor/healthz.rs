@@ -47,6 +47,24 @@ fn unhealthy_stream(account: String, stream: String, problem: &str) -> Result<()
     })
 }
 
+/// Checks that no stream lists lost messages. The store's own reports end with the process.
+fn check_lost_messages(jetstream: &JetStream) -> Result<(), Unhealthy> {
+    for account in jetstream.accounts() {
+        if let Some(stream) = account
+            .streams()
+            .into_iter()
+            .find(|stream| stream.state.lock().lost.is_some())
+        {
+            return unhealthy_stream(
+                account.account.name.to_string(),
+                stream.name.clone(),
+                "has damaged messages",
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Checks that the store accepts writes and has lost no messages.
 fn check_store(jetstream: &JetStream, is_liveness: bool) -> Result<(), Unhealthy> {
     let text = match jetstream.health() {
@@ -220,6 +238,7 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
     let checks_data = !is_probe && !on("js-meta-only");
     if checks_data {
         check_offline_streams(&jetstream)?;
+        check_lost_messages(&jetstream)?;
     }
     check_cluster(&jetstream, on("js-meta-only"))?;
     check_links(server, &jetstream)?;

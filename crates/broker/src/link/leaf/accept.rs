@@ -313,6 +313,7 @@ async fn authenticate(
         shares_jetstream: info.nj_extends,
         is_isolated: leafs.options.isolate || connect.isolate,
         rules: rules.denying(denied, []),
+        max_payload: None,
         remote: None,
     })
 }

@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
 use natterjack_config::link::RttThresholds;
+use natterjack_jsapi::extensions::dead_letter::is_dead_letter;
+use natterjack_net::log;
 use natterjack_net::socket::write::Queued;
+use natterjack_proto::quote::quote;
 use natterjack_proto::route::Sender;
 use parking_lot::Mutex;
 
@@ -39,6 +42,8 @@ pub struct Leaf {
     pub is_spoke: bool,
     /// Whether this server hides the interest of other leaf nodes from the other server.
     pub is_isolated: bool,
+    /// The largest message that the other server has said it accepts, bytes.
+    pub(super) max_payload: Option<usize>,
     /// The remote that this server dialled; `None` if it accepted the connection.
     pub(super) remote: Option<Remote>,
     /// This server's compression setting, which a reload may change.
@@ -99,8 +104,25 @@ impl Leaf {
         announce(&self.conn, Sender::Leaf, key, count);
     }
 
+    /// Logs that a dead letter is dropped. Its consumer sends it again and again, so it must not close the connection.
+    #[cold]
+    pub(super) fn log_large_dead_letter(&self, subject: &[u8]) {
+        let text = format!(
+            "{} - Dropped a dead letter on {}, which exceeds the hub's max_payload. Its original stays",
+            self.conn.label(),
+            quote(subject)
+        );
+        if log::passes_rate_limit(&text) {
+            tracing::warn!("{text}");
+        }
+    }
+
     /// Queues `message` as [`link::forward`] does.
     pub(crate) fn forward(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
+        if self.max_payload.is_some_and(|max| message.body.len() > max) && is_dead_letter(message.headers()) {
+            self.log_large_dead_letter(to);
+            return (Queued::AlreadyClaimed, false);
+        }
         if let Some(reply) = message.reply.filter(|_| self.rules.may_respond()) {
             self.conn.allow_reply(reply);
         }

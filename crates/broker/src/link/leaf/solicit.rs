@@ -291,6 +291,7 @@ impl Solicited<'_> {
             cluster: info.cluster.clone(),
             domain: info.domain.clone(),
             remote_account: info.remote_account.clone(),
+            max_payload: usize::try_from(info.max_payload).ok().filter(|max| *max > 0),
             remote: Some(self.remote.clone()),
             is_spoke: !self.remote.hub,
             shares_jetstream: info.nj_extends,

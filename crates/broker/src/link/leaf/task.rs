@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
+use natterjack_jsapi::extensions::dead_letter::is_dead_letter;
 use natterjack_jsapi::subjects::is_api_request;
 use natterjack_net::socket::io::Io;
 use natterjack_proto::encode;
@@ -49,6 +50,8 @@ pub(super) struct Terms {
     pub(super) shares_jetstream: bool,
     pub(super) is_isolated: bool,
     pub(super) rules: Rules,
+    /// The largest message that the other server has said it accepts, bytes.
+    pub(super) max_payload: Option<usize>,
     /// The remote that this server dialled.
     pub(super) remote: Option<Remote>,
 }
@@ -189,6 +192,7 @@ pub(super) async fn run(
         is_spoke: terms.is_spoke,
         is_isolated: terms.is_isolated,
         compression: compression(&broker.config.load().leafnodes, terms.remote.as_ref()).into(),
+        max_payload: terms.max_payload,
         remote: terms.remote,
         rules,
         subscriptions: 0.into(),
@@ -328,16 +332,18 @@ impl Task {
         !self.leaf.is_dialled_hub() && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
     }
 
-    /// Rejects a leaf node's message that exceeds the payload limit of the server, its account or its token.
-    fn check_size(&self, len: usize) -> Result<(), Refused> {
-        if self.leaf.is_dialled_hub() {
+    /// The payload limit of the server, the leaf node's account or its token.
+    fn size_limit(&self) -> Option<usize> {
+        let server = || self.broker.config.load().options.limits.max_payload_bytes;
+        (!self.leaf.is_dialled_hub())
+            .then(|| max_payload(server(), &self.dispatcher.account, Some(self.user_limits)))
+    }
+
+    /// Rejects a leaf node's message that exceeds its limit.
+    fn check_size(&self, len: usize, limit: Option<usize>) -> Result<(), Refused> {
+        let Some(limit) = limit.filter(|limit| len > *limit) else {
             return Ok(());
-        }
-        let server = self.broker.config.load().options.limits.max_payload_bytes;
-        let limit = max_payload(server, &self.dispatcher.account, Some(self.user_limits));
-        if len <= limit {
-            return Ok(());
-        }
+        };
         let label = self.link.conn.label();
         tracing::error!("{label} - maximum payload exceeded: {len} vs {limit}");
         self.link.send(b"-ERR 'Maximum Payload Violation'\r\n");
@@ -361,7 +367,13 @@ impl Task {
 
     fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
         let subject = message.subject;
-        self.check_size(message.body.len())?;
+        let is_letter = || is_dead_letter(to_routed(message, None, Via::Local).headers());
+        let limit = self.size_limit();
+        if limit.is_some_and(|limit| message.body.len() > limit) && is_letter() {
+            self.leaf.log_large_dead_letter(subject);
+            return Ok(());
+        }
+        self.check_size(message.body.len(), limit)?;
         if !self.leaf.rules.may_receive(subject) && !self.is_response(subject) {
             let is_violation = self.leaf.rules.is_publish_violation(subject);
             return self.on_denied("Publish to", "Publish", subject, is_violation);

@@ -1,18 +1,19 @@
-//! Reads, selects and deletes dead letters, and builds the headers of their copies.
+//! Reads, selects and deletes dead letters.
 //!
 //! Reads go to the stream's leader and use no consumer, so they are never stale and do not affect retention.
 
 use anyhow::{Context as _, bail};
+use natterjack_client::JetStream;
 use natterjack_client::jetstream::StoredMessage;
-use natterjack_client::jetstream::ordering::{DeadLetter, original_headers};
-use natterjack_client::{HeaderBlock, Headers, JetStream};
-use natterjack_jsapi::extensions::dead_letter::{ORIGINAL_PREFIX, REASON};
+use natterjack_client::jetstream::ordering::DeadLetter;
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::extensions::dead_letter::REASON;
 use natterjack_jsapi::request::{MsgDelete, MsgGet};
-use natterjack_jsapi::{GoTime, headers};
 use natterjack_subject::{is_valid_subject, matches};
 
 use super::plan::Plan;
-use super::route;
+
 use crate::input::args::Args;
 use crate::view::human;
 use crate::view::progress::{Progress, Unit};
@@ -21,23 +22,14 @@ use crate::view::progress::{Progress, Unit};
 const BATCH_MAX: usize = 100;
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 const NO_MESSAGE_FOUND: u16 = 10037;
-const ID_PREFIX: &str = "natterjack-redrive.";
-/// The `Nats-` headers that only describe a message. Servers may act on any other.
-const DESCRIPTIVE: [&str; 5] = [
-    headers::STREAM,
-    headers::SUBJECT,
-    headers::SEQUENCE,
-    headers::TIME_STAMP,
-    headers::LAST_SEQUENCE,
-];
 
 /// A dead letter of the consumer.
 #[derive(Debug)]
 pub(super) struct Letter {
     pub(super) message: StoredMessage,
     pub(super) origin: DeadLetter,
-    /// The subject to publish its copy on, or why there is none.
-    pub(super) route: Result<String, &'static str>,
+    /// Whether the consumer's filters match its subject.
+    pub(super) is_wanted: bool,
 }
 
 impl Letter {
@@ -53,6 +45,12 @@ impl Letter {
             None => reason.into_owned(),
         })
     }
+}
+
+fn reads(consumer: &ConsumerConfig, subject: &str) -> bool {
+    let filters = consumer.filter_subjects.iter().chain([&consumer.filter_subject]);
+    let mut filters = filters.filter(|filter| !filter.is_empty()).peekable();
+    filters.peek().is_none() || filters.any(|filter| matches(subject.as_bytes(), filter.as_bytes()))
 }
 
 /// Reads the dead letters that the flags select, oldest first.
@@ -99,7 +97,7 @@ impl<'a> Reader<'a> {
         let has_subject = |filter: &String| matches(origin.subject.as_bytes(), filter.as_bytes());
         let has_reason = |reason: &String| message.headers().get(REASON) == Some(reason.as_bytes());
         origin.stream == self.plan.consumer.stream_name
-            && origin.consumer == self.plan.consumer.name
+            && !self.plan.others.contains(&origin.consumer)
             && self.died.contains(&message.time)
             && self.reason.as_ref().is_none_or(has_reason)
             && (self.subjects.is_empty() || self.subjects.iter().any(has_subject))
@@ -117,29 +115,33 @@ impl<'a> Reader<'a> {
             progress.add(1);
             let origin = DeadLetter::from_headers(message.headers());
             if let Some(origin) = origin.filter(|origin| self.selects(&message, origin)) {
-                let route = route::find(&plan.source.config, &plan.consumer.config, &origin.subject);
-                self.left -= u64::from(route.is_ok());
+                let is_wanted = reads(&plan.consumer.config, &origin.subject);
+                // A consumer that is gone may have had other subjects.
+                if !is_wanted && origin.consumer != plan.consumer.name {
+                    continue;
+                }
+                self.left -= u64::from(is_wanted);
                 return Ok(Some(Letter {
                     message,
                     origin,
-                    route,
+                    is_wanted,
                 }));
             }
         }
         Ok(None)
     }
 
-    /// The next dead letters that have a way back, each with the subject to publish on. Empty at the end.
-    pub(super) async fn batch(&mut self) -> anyhow::Result<Vec<(String, Letter)>> {
+    /// The next dead letters that the consumer reads. Empty at the end.
+    pub(super) async fn batch(&mut self) -> anyhow::Result<Vec<Letter>> {
         let hidden = Progress::new(false, 0, Unit::Messages);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some(letter) = self.next(&hidden).await?
         {
-            if let Ok(subject) = letter.route.clone() {
+            if letter.is_wanted {
                 bytes += letter.size();
-                batch.push((subject, letter));
+                batch.push(letter);
             }
         }
         Ok(batch)
@@ -147,7 +149,7 @@ impl<'a> Reader<'a> {
 }
 
 /// The first message of `stream` that matches `filter`, from `seq` on.
-pub(super) async fn read_from(
+async fn read_from(
     js: &JetStream,
     stream: &str,
     filter: &str,
@@ -166,7 +168,7 @@ pub(super) async fn read_from(
 }
 
 /// The message `seq` of the dead-letter stream, if it still exists.
-pub(super) async fn read(plan: &Plan, seq: u64) -> anyhow::Result<Option<StoredMessage>> {
+async fn read(plan: &Plan, seq: u64) -> anyhow::Result<Option<StoredMessage>> {
     let next = read_from(&plan.js, &plan.dead.config.name, ">", seq).await?;
     Ok(next.filter(|message| message.seq == seq))
 }
@@ -179,31 +181,4 @@ pub(super) async fn delete(plan: &Plan, seq: u64) -> anyhow::Result<()> {
         return Ok(());
     }
     deleted.with_context(|| format!("cannot delete dead letter {seq}"))
-}
-
-/// The message ID of the copy of `letter`. The time tells it from a message of an earlier stream of the same name.
-pub(super) fn copy_id(dead_stream: &str, letter: &StoredMessage) -> String {
-    format!("{ID_PREFIX}{dead_stream}.{}.{}", letter.seq, letter.time.0)
-}
-
-/// The dead letter's sequence in a [`copy_id`].
-pub(super) fn seq_in_id(id: &str) -> Option<u64> {
-    id.strip_prefix(ID_PREFIX)?.split('.').nth(1)?.parse().ok()
-}
-
-/// The original's headers, without those that a server would act on again. Its message ID is kept under another name.
-pub(super) fn copy_headers(letter: Headers<'_>) -> HeaderBlock {
-    let original = original_headers(letter.as_bytes());
-    let mut block = HeaderBlock::new();
-    for (name, value) in Headers::new(&original).iter() {
-        let is_reserved = name
-            .get(..5)
-            .is_some_and(|head| head.eq_ignore_ascii_case(b"Nats-"));
-        if name == headers::MSG_ID.as_bytes() && !value.starts_with(ID_PREFIX.as_bytes()) {
-            block.push_received(&[ORIGINAL_PREFIX.as_bytes(), name].concat(), value);
-        } else if !is_reserved || DESCRIPTIVE.iter().any(|known| known.as_bytes() == name) {
-            block.push_received(name, value);
-        }
-    }
-    block
 }

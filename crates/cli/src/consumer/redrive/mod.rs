@@ -1,29 +1,26 @@
-//! `consumer redrive`: publishes a consumer's dead letters to its stream again.
+//! `consumer redrive`, which delivers a consumer's dead letters to it again, and `consumer skip`.
 //!
-//! Dead letters move in batches. Each is published with a message ID that names it, and is deleted only after the stream
-//! has acknowledged the copy, so an interruption loses nothing. SIGINT and SIGTERM finish the batch. After a crash,
-//! `checkpoint` finds the copies whose dead letters were not deleted. A run reads only up to the last dead letter that
-//! existed when it began, so messages that die again wait for the next run.
+//! A dead letter is deleted only after its message is processed or has died again, and the consumer remembers which ones it
+//! has taken. So a run can stop at any point, and be repeated. It reads only up to the last dead letter that existed when it
+//! began, so messages that die again wait for the next run.
 
-mod checkpoint;
 mod letters;
 mod plan;
-mod route;
+mod transfer;
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use futures_util::future::join_all;
-use natterjack_client::jetstream::PublishMessage;
-use natterjack_client::jetstream::error::PublishError;
+use natterjack_jsapi::extensions::redrive::UNBLOCK;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 
+use self::letters::Reader;
+use self::plan::Plan;
+use self::transfer::{Tally, Transfer};
 use crate::session::Session;
 use crate::view::human::{self, plural};
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
-use checkpoint::Checkpoint;
-use letters::{Letter, Reader};
-use plan::Plan;
 
 /// Dead letters that a dry run lists.
 const LISTED_MAX: u64 = 20;
@@ -32,20 +29,10 @@ const LISTED_MAX: u64 = 20;
 #[derive(Debug, Default)]
 struct Survey {
     count: u64,
-    bytes: u64,
-    /// Dead letters that have no way back.
+    /// Dead letters whose subject the consumer no longer reads.
     stranded: u64,
-    /// The consumers that read at least one of the subjects.
-    readers: Vec<String>,
-}
-
-#[derive(Debug, Default)]
-struct Tally {
-    returned: u64,
-    /// Dead letters that an earlier run had returned but not deleted.
-    already_returned: u64,
-    refused: u64,
-    last_refusal: String,
+    /// The deleted consumers that some of the dead letters are from.
+    predecessors: BTreeSet<String>,
 }
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -57,38 +44,63 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     session.out.status(format_args!(
         "{letters} of consumer {stream} > {consumer} can be returned from stream {dead}"
     ))?;
-    let mut effects = Vec::new();
-    if survey.count > 0 {
-        effects = plan.effects(session, &survey.readers).await;
-        for effect in &effects {
-            session.out.status(format_args!("  - {effect}"))?;
-        }
-        plan.check_room(survey.count, survey.bytes)?;
+    let effects = survey
+        .predecessors
+        .iter()
+        .map(|name| format!("Includes those of the deleted consumer {name:?}"));
+    let effects: Vec<String> = effects.collect();
+    for effect in &effects {
+        session.out.status(format_args!("  - {effect}"))?;
     }
     let mut tally = Tally::default();
-    if !is_dry_run {
-        if survey.count > 0 {
-            session.confirm(&format!("return {letters} to stream {stream}"))?;
-        }
-        let outcome = transfer(session, &plan, survey.count, &mut tally).await;
-        outcome.with_context(|| {
-            let done = plural(tally.returned, "dead letter");
-            format!("stopped after {done}; run the command again to continue")
-        })?;
+    if !is_dry_run && survey.count > 0 {
+        session.confirm(&format!("deliver {letters} to consumer {consumer} again"))?;
+        transfer(session, &plan, survey.count, &mut tally)
+            .await
+            .with_context(|| {
+                let done = plural(tally.returned, "dead letter");
+                format!("stopped after {done}; run the command again to continue")
+            })?;
     }
     let left = survey.stranded + tally.refused;
     let result = json!({
-        "dry_run": is_dry_run, "selected": survey.count, "returned": tally.returned,
-        "already_returned": tally.already_returned, "left": left,
-        "other_consumers": survey.readers, "effects": effects,
+        "dry_run": is_dry_run,
+        "selected": survey.count,
+        "returned": tally.returned,
+        "already_returned": tally.already_returned,
+        "originals_pending": tally.originals,
+        "undeleted": tally.undeleted.len(),
+        "left": left,
+        "other_consumers": [],
+        "effects": effects,
     });
-    let returned = plural(tally.returned, "dead letter");
-    let summary = match tally.already_returned {
-        _ if is_dry_run => "Nothing was changed because of --dry-run".to_owned(),
-        0 => format!("Returned {returned} to stream {stream}"),
-        n => format!("Returned {returned} to stream {stream}, and deleted {n} that had been returned before"),
-    };
-    session.out.done(&result, format_args!("{summary}"))?;
+    let mut summary = vec![format!(
+        "Returned {} to consumer {consumer}",
+        plural(tally.returned, "dead letter")
+    )];
+    let remarks = [
+        (tally.already_returned, "had been returned before"),
+        (
+            tally.originals,
+            "stay, since the consumer has yet to process their originals",
+        ),
+        (
+            tally.undeleted.len() as u64,
+            "are not processed yet; run the command again later to delete them",
+        ),
+    ];
+    summary.extend(
+        remarks
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, text)| format!("{count} {text}")),
+    );
+    if is_dry_run {
+        summary = vec!["Nothing was changed because of --dry-run".to_owned()];
+    }
+    session
+        .out
+        .done(&result, format_args!("{}", summary.join("; ")))?;
     if left > 0 && !is_dry_run {
         let left = plural(left, "dead letter");
         bail!(
@@ -103,7 +115,6 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 async fn survey(session: &Session, plan: &Plan, lists: bool) -> anyhow::Result<Survey> {
     let mut survey = Survey::default();
     let mut reader = Reader::new(plan, &session.args)?;
-    let mut unaffected: Vec<_> = plan.others.iter().collect();
     let progress = Progress::new(
         session.args.is_on("progress") && !lists,
         plan.dead.state.messages,
@@ -111,19 +122,19 @@ async fn survey(session: &Session, plan: &Plan, lists: bool) -> anyhow::Result<S
     );
     while let Some(letter) = reader.next(&progress).await? {
         let (seq, subject) = (letter.message.seq, &letter.origin.subject);
-        if let Err(problem) = &letter.route {
+        if !letter.is_wanted {
             survey.stranded += 1;
             if survey.stranded <= LISTED_MAX {
                 log(format_args!(
-                    "Dead letter {seq} with subject {subject:?} stays: {problem}"
+                    "Dead letter {seq} with subject {subject:?} stays: the consumer no longer reads that subject"
                 ));
             }
             continue;
         }
         survey.count += 1;
-        survey.bytes += letter.size();
-        let readers = unaffected.extract_if(.., |other| route::reads(&other.config, subject));
-        survey.readers.extend(readers.map(|other| other.name.clone()));
+        if letter.origin.consumer != plan.consumer.name && (survey.predecessors.len() as u64) < LISTED_MAX {
+            survey.predecessors.insert(letter.origin.consumer.clone());
+        }
         if lists && survey.count <= LISTED_MAX {
             let (time, subject) = (human::time(letter.message.time), human::printable(subject));
             let reason = letter.reason();
@@ -137,71 +148,48 @@ async fn survey(session: &Session, plan: &Plan, lists: bool) -> anyhow::Result<S
             .out
             .status(format_args!("and {} more", survey.count - LISTED_MAX))?;
     }
-    survey.readers.sort_unstable();
     Ok(survey)
 }
 
 /// Returns the selected dead letters, of which there are `total`.
 async fn transfer(session: &Session, plan: &Plan, total: u64, tally: &mut Tally) -> anyhow::Result<()> {
-    let mut checkpoint = Checkpoint::new(plan);
-    tally.already_returned = checkpoint.recover().await?;
-    if total == 0 {
-        return Ok(());
-    }
     session.out.flush()?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let progress = Progress::new(session.args.is_on("progress"), total, Unit::Messages);
-    let mut reader = Reader::new(plan, &session.args)?;
-    // An error inside a batch keeps the checkpoint for the next run.
-    let outcome = loop {
-        let batch = tokio::select! {
-            biased;
-            _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
-            _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
-            batch = reader.batch() => batch,
-        };
-        let batch = match batch {
-            Ok(batch) if !batch.is_empty() => batch,
-            end => break end.map(drop),
-        };
-        checkpoint.save(batch.len()).await?;
-        transfer_batch(plan, &batch, tally).await?;
+    let (mut reader, transfer) = (Reader::new(plan, &session.args)?, Transfer { session, plan });
+    loop {
+        let batch = reader.batch().await?;
+        if batch.is_empty() {
+            return transfer.finish(tally).await;
+        }
+        if !transfer.send_batch(&batch, tally).await? {
+            bail!("the consumer takes no more until its workers have processed those that it has");
+        }
         progress.add(batch.len() as u64);
-    };
-    checkpoint.remove().await?;
-    outcome
+    }
 }
 
-/// Publishes `batch` in order, and deletes the dead letters whose copies are stored.
-async fn transfer_batch(plan: &Plan, batch: &[(String, Letter)], tally: &mut Tally) -> anyhow::Result<()> {
-    let mut acks = Vec::new();
-    for (subject, letter) in batch {
-        let message = PublishMessage::build()
-            .payload(letter.message.payload.clone())
-            .headers(letters::copy_headers(letter.message.headers()))
-            .message_id(letters::copy_id(&plan.dead.config.name, &letter.message))
-            .expected_stream(&plan.source.config.name);
-        acks.push(plan.js.send_publish(subject, message).await);
+pub(super) async fn skip(session: &Session) -> anyhow::Result<()> {
+    let (body, which) = match (session.args.count("seq")?, session.args.is_on("all")) {
+        (Some(seq @ 1..), false) => (json!({"seq": seq}), format!("the dead letter of sequence {seq}")),
+        (None, true) => (json!({"all": true}), "all blocking dead letters".to_owned()),
+        _ => bail!("give either --seq or --all; consumer explain lists the blocked keys"),
+    };
+    let (stream, consumer) = super::select_stream_and_consumer(session).await?;
+    if super::settings::is_nats_server(session).await? {
+        bail!("this server is nats-server, which blocks no keys");
     }
-    let acks = join_all(acks.into_iter().map(async |ack| ack?.await)).await;
-    let (mut stored, mut failure) = (Vec::new(), None);
-    for ((_, letter), ack) in batch.iter().zip(acks) {
-        let seq = letter.message.seq;
-        match ack {
-            Ok(ack) => {
-                tally.already_returned += u64::from(ack.duplicate);
-                tally.returned += u64::from(!ack.duplicate);
-                stored.push(seq);
-            }
-            // These copies are certainly not stored, and must not block the others.
-            Err(error @ (PublishError::Api(_) | PublishError::Send(_) | PublishError::Header(_))) => {
-                tally.refused += 1;
-                tally.last_refusal = format!("; the copy of sequence {seq} was refused: {error}");
-            }
-            Err(error) => failure = failure.or(Some(error)),
-        }
+    session.confirm(&format!(
+        "let consumer {stream} > {consumer} go on without {which}"
+    ))?;
+    let response = session
+        .api(&format!("{UNBLOCK}.{stream}.{consumer}"), &body)
+        .await?;
+    let count = response["count"].as_u64().unwrap_or(0);
+    if count == 0 && body["seq"].is_u64() {
+        bail!("{which} blocks no key, or is not stored yet");
     }
-    let deletions = join_all(stored.into_iter().map(|seq| letters::delete(plan, seq))).await;
-    deletions.into_iter().collect::<anyhow::Result<()>>()?;
-    failure.map_or(Ok(()), |error| Err(error.into()))
+    session.out.done(
+        &json!({"skipped": count}),
+        format_args!("Skipped {}", plural(count, "dead letter")),
+    )
 }

@@ -13,10 +13,12 @@ use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
+use crate::api::redrive::{parse_call, response_kind};
 use crate::api::stream_request::ApiEvent;
 use crate::api::{Request, StreamApiRequest, audit};
 use crate::meta::{ConsumerRequest, requests};
 use crate::reconcile::node::ClusterNode;
+use crate::stream::requests::Reply;
 use crate::stream::task::consumer_groups::leader::consumer_quorum_error;
 use crate::stream::task::{ServedBy, StreamContext};
 use crate::time;
@@ -30,15 +32,31 @@ pub(crate) fn handle_forwarded(
     consumer: &str,
     suffix: String,
     body: Vec<u8>,
-) -> Option<String> {
-    cx.group.consumers().lookup(consumer)?;
-    let call = ApiCall::parse(&suffix)?;
-    let (kind, is_unpin) = (call.response(), matches!(call, ApiCall::ConsumerUnpin { .. }));
+    reply: Reply<Option<String>>,
+) {
+    let Some(call) = cx
+        .group
+        .consumers()
+        .lookup(consumer)
+        .and_then(|_| parse_call(&suffix))
+    else {
+        return reply.send(None);
+    };
+    let own_kind = response_kind(&suffix);
+    let (kind, is_unpin) = (
+        own_kind.unwrap_or_else(|| call.response()),
+        matches!(call, ApiCall::ConsumerUnpin { .. }),
+    );
     let request = StreamApiRequest {
         account: Arc::clone(account),
         request: Request::forwarded(suffix, body),
         kind,
     };
+    if own_kind.is_some() {
+        return request.handle_dead_letter_call(cx, consumer, |_, response| {
+            reply.send(String::from_utf8(response).ok())
+        });
+    }
     let result = if is_unpin {
         request.consumer_unpin(cx, consumer)
     } else {
@@ -48,7 +66,7 @@ pub(crate) fn handle_forwarded(
         audit::count_error(account);
         request.error_response(&error)
     });
-    String::from_utf8(out).ok()
+    reply.send(String::from_utf8(out).ok());
 }
 
 /// Returns the name and list entry of each of `names` that exists on this replica.
@@ -137,7 +155,13 @@ impl StreamApiRequest {
         });
     }
 
-    pub(crate) fn respond_with_local_info(&self, cx: &mut StreamContext, name: &str) {
+    pub(crate) fn respond_with_local_info(self, cx: &mut StreamContext, name: &str) {
+        if response_kind(&self.request.suffix).is_some() {
+            let stream = Arc::clone(&cx.stream);
+            return self.handle_dead_letter_call(cx, name, move |request, response| {
+                stream.send(ApiEvent::Respond(Box::new(request), response))
+            });
+        }
         let result = self.consumer_info(cx, name);
         self.finish(cx, result);
     }

@@ -125,7 +125,7 @@ impl StreamContext {
         }
     }
 
-    pub(super) fn serves_consumer(&mut self, id: u32) -> bool {
+    pub(crate) fn serves_consumer(&mut self, id: u32) -> bool {
         let consumers = self.group.consumers();
         !self.is_disabled && consumers.get(id).is_some() && consumers.served_by(id).is_none()
     }

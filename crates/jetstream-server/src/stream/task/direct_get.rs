@@ -71,6 +71,7 @@ fn lookup(cx: &mut StreamContext, subject: &[u8], body: &[u8]) -> Result<(Answer
     direct::check(&params)?;
     // The whole batch is queued at once, and must not turn its reader into a slow consumer.
     let max_bytes = cx.outbox.host.options().limits.max_pending_bytes as u64 / 2;
+    cx.group.check_last_get(&params).map_err(|_| direct::DAMAGED)?;
     let found = direct::answer(cx.group.store(), &params, max_bytes)?;
     // Responses to a `multi_last` request always have headers.
     Ok((found, params.no_hdr && params.multi_last.is_empty()))

@@ -8,6 +8,7 @@ use natterjack_ordering::policy::StreamPolicies;
 
 use super::consumer_creation::{Creation, propose_consumer};
 use super::{StreamContext, StreamTask};
+use crate::consumer_settings::check_versions;
 use crate::time;
 
 /// Delay before the consumers are checked again after a failure, or while a server awaits its upgrade, nanoseconds.
@@ -86,7 +87,8 @@ impl StreamTask {
             self.policies.remaining = None;
             return;
         };
-        if cx.outbox.host.server_without_settings().is_some() {
+        if matches!(&command, Command::ConsumerUpdate { config, .. } if check_versions(&cx.outbox.host, config).is_err())
+        {
             return self.policies.retry();
         }
         propose_consumer(self, command, |task, outcome| match outcome {

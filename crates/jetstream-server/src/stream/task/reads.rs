@@ -80,9 +80,7 @@ impl Read {
                 suffix,
                 body,
                 reply,
-            } => reply.send(forwarding::handle_forwarded(
-                cx, &account, &consumer, suffix, body,
-            )),
+            } => forwarding::handle_forwarded(cx, &account, &consumer, suffix, body, reply),
             Self::ConsumerInfos {
                 account,
                 names,

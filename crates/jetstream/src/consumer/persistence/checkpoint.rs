@@ -8,6 +8,9 @@ use crate::clock::Now;
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Consumers, Created, Owner, State};
 
+/// Precedes the extras of a consumer, where an earlier format has a number of skipped messages.
+const EXTRAS: u64 = u64::MAX;
+
 /// One consumer in a checkpoint.
 pub(crate) struct CheckpointEntry<'a> {
     pub(crate) id: u32,
@@ -39,11 +42,12 @@ fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> V
 }
 
 /// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
-/// stream sequence and the end of the delay of each, then the messages that it holds back. Empty trailing parts are
-/// omitted, so that a state without them stays as released versions wrote it.
+/// stream sequence and the end of the delay of each, then its extras and the messages that it holds back. Empty
+/// trailing parts are omitted, so that a state without them stays as released versions wrote it.
 pub(crate) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
-    let has_lists = !delayed.is_empty() || state.held.is_some();
+    let extras = state.encode_extras();
+    let has_lists = !delayed.is_empty() || !extras.is_empty() || state.held.is_some();
     if state.owner != Owner::default() || has_lists {
         state.owner.encode(out);
     }
@@ -53,6 +57,10 @@ pub(crate) fn encode_tail(state: &State, out: &mut Vec<u8>) {
             put(out, pending.sseq);
             put(out, pending.delayed_until);
         }
+    }
+    if !extras.is_empty() {
+        put(out, EXTRAS);
+        put_bytes(out, &extras);
     }
     if let Some(held) = &state.held {
         held.encode(out);
@@ -67,6 +75,10 @@ pub(crate) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
             return;
         };
         state.delay(sseq, until);
+    }
+    if let Some(rest) = bytes.strip_prefix(&EXTRAS.to_le_bytes()) {
+        *bytes = rest;
+        state.decode_extras(take_bytes(bytes).unwrap_or_default());
     }
     if !bytes.is_empty() {
         state.held = state.new_held().decode(bytes).map(Box::new);

@@ -35,7 +35,38 @@ pub(crate) enum Change<'a> {
     MoveTail { from: u64, to: u64 },
     /// A pending message became a dead letter, by a term with this text or else at `max_deliver`.
     DeadLetter { sseq: u64, term: Option<&'a [u8]> },
+    /// `worker` got the latest delivery of a pending message, which has the consumer sequence `cseq`.
+    Sent { sseq: u64, cseq: u64, worker: u64 },
+    /// So many deliveries of a pending message do not count against `max_deliver`. The latest is among them.
+    Excused { sseq: u64, count: u64 },
+    /// `worker` still holds the superseded delivery `cseq`, which locks the key with this name.
+    Hold { cseq: u64, worker: u64, key: &'a [u8] },
+    /// That delivery is answered, or its ack wait has ended.
+    Release { cseq: u64 },
+    /// The consumer has skipped messages under these filters, which are separated by spaces.
+    Filters { text: &'a [u8] },
+    /// The latest dead letter was stored in this domain.
+    Domain { name: &'a [u8] },
+    /// Tells the dead letters after a reset from the earlier ones.
+    Round { n: u64 },
+    /// The dead letter of `sseq` blocks the key with this name.
+    Block { sseq: u64, key: &'a [u8] },
+    /// It no longer does.
+    Unblock { sseq: u64 },
+    /// The dead letter `id` is redriven. `bytes` has its location, which takes `location_len` bytes, and the message's record.
+    Redrive {
+        id: u64,
+        location_len: u64,
+        bytes: &'a [u8],
+    },
+    /// The message of the dead letter `id` is finished. Appears only in checkpoints.
+    Finished { id: u64 },
+    /// An expired message has a dead letter, although it was not pending.
+    Copied { sseq: u64 },
 }
+
+/// The opcodes of the changes that consumers make unasked, and that protocol level 6 has introduced.
+const OPTIONAL: std::ops::RangeInclusive<u8> = 18..=24;
 
 fn put(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
@@ -81,12 +112,35 @@ impl Change<'_> {
                 sseq,
                 term: Some(text),
             } => (17, [sseq, text.len() as u64, 0]),
+            Self::Sent { sseq, cseq, worker } => (18, [sseq, cseq, worker]),
+            Self::Excused { sseq, count } => (19, [sseq, count, 0]),
+            Self::Hold { cseq, worker, key } => (20, [cseq, worker, key.len() as u64]),
+            Self::Release { cseq } => (21, [cseq, 0, 0]),
+            Self::Filters { text } => (22, [text.len() as u64, 0, 0]),
+            Self::Domain { name } => (23, [name.len() as u64, 0, 0]),
+            Self::Round { n } => (24, [n, 0, 0]),
+            Self::Block { sseq, key } => (25, [sseq, key.len() as u64, 0]),
+            Self::Unblock { sseq } => (26, [sseq, 0, 0]),
+            Self::Redrive {
+                id,
+                location_len,
+                bytes,
+            } => (27, [id, location_len, bytes.len() as u64]),
+            Self::Finished { id } => (28, [id, 0, 0]),
+            Self::Copied { sseq } => (29, [sseq, 0, 0]),
         };
         out.push(op);
         for field in &fields[..fields_of(op)] {
             put(out, *field);
         }
-        if let Self::OpenTail { pattern: text, .. } | Self::DeadLetter { term: Some(text), .. } = self {
+        if let Self::OpenTail { pattern: text, .. }
+        | Self::DeadLetter { term: Some(text), .. }
+        | Self::Hold { key: text, .. }
+        | Self::Filters { text }
+        | Self::Domain { name: text }
+        | Self::Block { key: text, .. }
+        | Self::Redrive { bytes: text, .. } = self
+        {
             out.extend_from_slice(text);
         }
     }
@@ -94,8 +148,8 @@ impl Change<'_> {
 
 const fn fields_of(op: u8) -> usize {
     match op {
-        1 => 3,
-        4 | 5 | 9 | 11 | 14 | 15 | 17 => 2,
+        1 | 18 | 20 | 27 => 3,
+        4 | 5 | 9 | 11 | 14 | 15 | 17 | 19 | 25 => 2,
         _ => 1,
     }
 }
@@ -110,6 +164,7 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
             *field = take(&mut bytes)?;
         }
         let [a, b, c] = fields;
+        let mut text = |len: u64| bytes.split_off(..usize::try_from(len).ok()?);
         Some(match op {
             1 => Change::Deliver {
                 sseq: a,
@@ -129,17 +184,57 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
             13 => Change::Skip { sseq: a },
             14 => Change::OpenTail {
                 sseq: a,
-                pattern: bytes.split_off(..usize::try_from(b).ok()?)?,
+                pattern: text(b)?,
             },
             15 => Change::MoveTail { from: a, to: b },
             16 => Change::DeadLetter { sseq: a, term: None },
             17 => Change::DeadLetter {
                 sseq: a,
-                term: Some(bytes.split_off(..usize::try_from(b).ok()?)?),
+                term: Some(text(b)?),
             },
+            18 => Change::Sent {
+                sseq: a,
+                cseq: b,
+                worker: c,
+            },
+            19 => Change::Excused { sseq: a, count: b },
+            20 => Change::Hold {
+                cseq: a,
+                worker: b,
+                key: text(c)?,
+            },
+            21 => Change::Release { cseq: a },
+            22 => Change::Filters { text: text(a)? },
+            23 => Change::Domain { name: text(a)? },
+            24 => Change::Round { n: a },
+            25 => Change::Block {
+                sseq: a,
+                key: text(b)?,
+            },
+            26 => Change::Unblock { sseq: a },
+            27 => Change::Redrive {
+                id: a,
+                location_len: b,
+                bytes: text(c)?,
+            },
+            28 => Change::Finished { id: a },
+            29 => Change::Copied { sseq: a },
             _ => return None,
         })
     })
+}
+
+/// Returns `changes` without those that a server below protocol level 6 cannot read.
+pub(crate) fn for_older_servers(changes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for change in iterate(changes) {
+        let at = out.len();
+        change.encode(&mut out);
+        if OPTIONAL.contains(&out[at]) {
+            out.truncate(at);
+        }
+    }
+    out
 }
 
 /// Encodes a reset to `next`.

@@ -3,6 +3,7 @@
 
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_ordering::Held;
+use natterjack_ordering::REDRIVEN_MIN;
 
 use super::delta::Change;
 use super::state::{SequencePair, State};
@@ -17,6 +18,10 @@ impl State {
         let held = self.held.as_deref_mut()?;
         let oldest = held.oldest_delivery(self.pending.len())?;
         match change {
+            Change::Deliver { sseq, cseq, .. } if sseq >= REDRIVEN_MIN && held.unskip(sseq) => {
+                held.deliver(sseq, cseq)
+            }
+            Change::Deliver { sseq, .. } if sseq >= REDRIVEN_MIN => return None,
             Change::Skip { sseq } if sseq >= self.next_sseq => held.skip(sseq),
             Change::Deliver { sseq, cseq, .. } if sseq >= self.next_sseq => held.deliver(sseq, cseq),
             Change::Deliver { sseq, cseq, .. } if held.unskip(sseq) => held.deliver(sseq, cseq),
@@ -64,14 +69,19 @@ impl State {
             .min();
         self.floor = SequencePair {
             consumer: first_cseq.unwrap_or(self.next_cseq).saturating_sub(1),
-            stream: first_sseq.unwrap_or(self.next_sseq).saturating_sub(1),
+            stream: first_sseq
+                .map_or(self.next_sseq, |first| first.min(self.next_sseq))
+                .saturating_sub(1),
         };
         self.held = Some(held).filter(|held| !held.is_empty() || !self.pending.is_empty());
     }
 
     /// Whether `sseq` is a skipped message outside the tails.
     pub(crate) fn is_skipped(&self, sseq: u64) -> bool {
-        let held = self.held.as_ref().filter(|_| sseq < self.next_sseq);
+        let held = self
+            .held
+            .as_ref()
+            .filter(|_| sseq < self.next_sseq || self.is_redriven(sseq));
         held.is_some_and(|held| held.skipped().contains(&sseq))
     }
 
@@ -93,9 +103,12 @@ impl State {
     /// The state for nats-server, which knows no skipped messages: it continues at the first of them, and so repeats
     /// the later deliveries.
     pub(super) fn rewound(&self) -> std::borrow::Cow<'_, Self> {
-        let Some(first) = self.held.as_deref().and_then(Held::first_waiting) else {
+        let waiting = self.held.as_deref().and_then(Held::first_waiting);
+        // Redriven messages lie beyond the cursor, and are left out. Their dead letters still exist.
+        let Some(first) = waiting.or_else(|| self.extras().redriven.keys().next().copied()) else {
             return std::borrow::Cow::Borrowed(self);
         };
+        let first = first.min(self.next_sseq);
         let mut state = Self {
             next_sseq: first,
             held: None,

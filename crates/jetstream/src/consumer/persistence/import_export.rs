@@ -221,7 +221,9 @@ fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
     let mut object = ObjectWriter::new(&mut out);
     object.raw("config", &json::to_vec(config));
     object.raw("state", &encode_state(&state.rewound(), config, now));
-    if state.held.as_ref().is_some_and(|held| !held.is_empty()) {
+    let extras = state.extras();
+    let has_extras = !extras.blocks.is_empty() || !extras.finished.is_empty() || !extras.redriven.is_empty();
+    if has_extras || state.held.as_ref().is_some_and(|held| !held.is_empty()) {
         let mut exact = Vec::new();
         state.encode(&mut exact);
         encode_tail(state, &mut exact);
@@ -260,9 +262,15 @@ fn decode_exact(mut bytes: &[u8]) -> Option<State> {
     let mut state = State::decode(&mut bytes).filter(|state| (1..u64::MAX).contains(&state.next_sseq))?;
     decode_tail(&mut bytes, &mut state);
     state.owner = Owner::default();
-    let held = state.held.as_ref()?;
-    held.is_consistent(state.next_sseq, |sseq| state.pending.contains(sseq))
-        .then_some(state)
+    let may_wait = |sseq| (1..state.next_sseq).contains(&sseq) || state.is_redriven(sseq);
+    let is_consistent = match &state.held {
+        Some(held) => held.is_consistent(may_wait, |sseq| state.pending.contains(sseq)),
+        None => state
+            .extras
+            .as_ref()
+            .is_some_and(|extras| extras.redriven.is_empty()),
+    };
+    is_consistent.then_some(state)
 }
 
 /// The archive entry of a consumer, with a state that is in range.

@@ -2,6 +2,7 @@
 
 pub(super) mod checkpoint;
 pub(super) mod delta;
+pub(super) mod extras;
 mod held;
 pub(super) mod import_export;
 #[expect(

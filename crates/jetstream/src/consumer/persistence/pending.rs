@@ -24,6 +24,12 @@ pub(crate) struct Pending {
     pub(crate) sent_ns: u64,
     /// End of a NAK's delay, or 0. Wall clock nanoseconds, because a restart and other servers read it.
     pub(crate) delayed_until: u64,
+    /// The worker that got its latest delivery, or 0 if that is not recorded.
+    pub(crate) worker: u64,
+    /// Consumer sequence of that delivery if it is recorded, and otherwise of an earlier one.
+    pub(crate) last_cseq: u64,
+    /// Deliveries that do not count against `max_deliver`.
+    pub(crate) excused: u32,
     acked: bool,
 }
 
@@ -35,6 +41,9 @@ impl Pending {
             due_ns,
             sent_ns: 0,
             delayed_until: 0,
+            worker: 0,
+            last_cseq: cseq,
+            excused: 0,
             acked: false,
         }
     }

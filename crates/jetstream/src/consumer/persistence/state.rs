@@ -7,6 +7,7 @@ use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_ordering::Held;
 
 use super::delta::Change;
+use super::extras::Extras;
 use super::pending::{Pending, PendingMap};
 use crate::consumer::replication::owner::Owner;
 
@@ -35,6 +36,8 @@ pub struct State {
     pub(crate) owner: Owner,
     /// Skipped messages and dead letters. Set from the first of them until nothing is held or pending.
     pub(crate) held: Option<Box<Held>>,
+    /// Locks, redriven messages and the like, from the first of them on.
+    pub(crate) extras: Option<Box<Extras>>,
 }
 
 impl State {
@@ -72,14 +75,22 @@ impl State {
 
     /// Applies a change.
     pub(crate) fn apply(&mut self, policy: AckPolicy, change: Change<'_>) {
-        let holds = matches!(
-            change,
-            Change::Skip { .. } | Change::OpenTail { .. } | Change::DeadLetter { .. }
-        );
-        if holds || self.held.is_some() {
-            self.apply_held(policy, change);
-        } else {
-            self.apply_in_order(policy, change);
+        match change {
+            Change::Redrive {
+                id,
+                location_len,
+                bytes,
+            } => self.apply_redrive(policy, id, location_len, bytes),
+            Change::Skip { .. } | Change::OpenTail { .. } | Change::DeadLetter { .. } => {
+                self.apply_held(policy, change)
+            }
+            _ if self.held.is_some() && !matches!(change, Change::Sent { .. }) => {
+                self.apply_held(policy, change)
+            }
+            _ => self.apply_in_order(policy, change),
+        }
+        if let Some(extras) = &mut self.extras {
+            extras.follow(change);
         }
     }
 
@@ -92,7 +103,11 @@ impl State {
             Change::AckAll { sseq, cseq } => self.ack_all(sseq, cseq),
             Change::MaxDeliverReached { sseq, count } => {
                 self.pending.remove(sseq);
-                self.redelivered.insert(sseq, count);
+                if self.is_redriven(sseq) {
+                    self.redelivered.remove(&sseq);
+                } else {
+                    self.redelivered.insert(sseq, count);
+                }
             }
             Change::Removed { sseq } => self.ack(sseq),
             Change::Purged { first } => self.purged(first),
@@ -105,6 +120,7 @@ impl State {
             }
             Change::ReportAccepted { n } => self.owner.last_report = n,
             Change::Delay { sseq, until } => self.delay(sseq, until),
+            Change::Skip { sseq } if self.is_redriven(sseq) => {}
             Change::Skip { sseq } | Change::OpenTail { sseq, .. } => {
                 self.next_sseq = self.next_sseq.max(sseq.saturating_add(1));
             }
@@ -114,15 +130,17 @@ impl State {
                 *self = Self {
                     next_cseq: 1,
                     owner: self.owner,
+                    extras: self.extras.as_mut().map(|extras| Box::new(extras.after_reset())),
                     ..Self::starting_at(next)
                 }
             }
+            _ => drop(self.apply_extra(change)),
         }
     }
 
     fn deliver(&mut self, policy: AckPolicy, sseq: u64, cseq: u64, count: u64) {
         self.next_cseq = self.next_cseq.max(cseq.saturating_add(1));
-        if sseq >= self.next_sseq {
+        if sseq >= self.next_sseq && !self.is_redriven(sseq) {
             self.next_sseq = sseq.saturating_add(1);
         }
         if count > 1 {
@@ -133,7 +151,10 @@ impl State {
                 consumer: cseq,
                 stream: sseq,
             };
-        } else if !self.pending.set_delay(sseq, 0) {
+        } else if let Some(pending) = self.pending.get_mut(sseq) {
+            pending.worker = 0;
+            self.pending.set_delay(sseq, 0);
+        } else {
             self.pending.insert(Pending::new(sseq, cseq, 0));
         }
     }

@@ -12,6 +12,7 @@
 //! A pause has a deadline, so deliveries resume if a handover never completes.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::worker;
 
 use crate::clock::Now;
 use crate::consumer::persistence::checkpoint::{put, put_bytes, take, take_bytes};
@@ -60,8 +61,10 @@ impl WaitingPulls {
         let (bytes, mut pulls) = (&mut bytes, Vec::new());
         let after = |delay: u64| now.mono_ns.saturating_add(delay);
         while !bytes.is_empty() {
+            let reply = take_bytes(bytes)?;
             pulls.push(WaitingPull {
-                reply: take_bytes(bytes)?.to_vec(),
+                reply: reply.to_vec(),
+                worker: worker::id(reply),
                 id: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
                 remaining: take(bytes).filter(|left| *left > 0)?,
                 implicit_batch: take(bytes)?,

@@ -125,7 +125,9 @@ impl GroupState {
     /// Applies deliveries and acks.
     pub(crate) fn apply(&mut self, policy: AckPolicy, changes: &[u8]) {
         for change in delta::iterate(changes) {
-            if let Change::Deliver { sseq, .. } | Change::Skip { sseq } = change {
+            if let Change::Deliver { sseq, .. } | Change::Skip { sseq } = change
+                && !self.state.is_redriven(sseq)
+            {
                 self.delivered = self.delivered.max(sseq);
             }
             self.state.apply(policy, change);

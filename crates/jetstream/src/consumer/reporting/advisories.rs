@@ -58,7 +58,7 @@ impl Consumer {
 
     pub(crate) fn advise_max_deliver(&self, now: Now, sseq: u64, deliveries: u64, fx: &mut dyn Effects) {
         self.publish_advisory(now, "MAX_DELIVERIES", "max_deliver", fx, |o| {
-            o.field("stream_seq", &sseq);
+            o.field("stream_seq", &self.state.original(sseq));
             o.field("deliveries", &deliveries);
         });
     }

@@ -56,6 +56,23 @@ fn failing_dead_letters(letters: &DeadLetterStatus) -> Option<Reason> {
     })
 }
 
+/// Dead letters block their keys.
+fn blocked_keys(ordering: &OrderingStatus) -> Option<Reason> {
+    let first = ordering.blocked_keys.first()?;
+    let count = pluralize(
+        usize::try_from(ordering.blocked).unwrap_or(usize::MAX),
+        "dead letter",
+    );
+    Some(Reason {
+        name: "keys_blocked",
+        text: format!(
+            "keys are blocked by {count}; the oldest is sequence {} with the key {:?}",
+            first.seq, first.key
+        ),
+        advice: "deliver them again with `consumer redrive`, or go on without them with `consumer skip`",
+    })
+}
+
 impl Consumers {
     /// Reasons why a consumer does not deliver, the most urgent first; none when it delivers or has nothing left.
     #[must_use]
@@ -103,6 +120,7 @@ impl Consumer {
         let reasons = [
             paused,
             status.dead_letters.as_ref().and_then(failing_dead_letters),
+            status.ordering.as_ref().and_then(blocked_keys),
             self.without_client(now),
             self.below_overflow(now),
             self.at_limit(),
@@ -110,6 +128,7 @@ impl Consumer {
                 .ordering
                 .as_ref()
                 .and_then(|ordering| self.locked_keys(ordering)),
+            self.busy_workers(),
             self.held_back(now),
             self.delayed(now),
             self.max_deliver_reached(),
@@ -258,6 +277,17 @@ impl Consumer {
             text,
             advice: "acknowledge or terminate the unacknowledged messages",
         })
+    }
+
+    /// The waiting workers hold as much as they may.
+    fn busy_workers(&self) -> Option<Reason> {
+        let is_limiting =
+            self.workers()?.is_limiting && !self.is_done() && (self.is_push() || !self.waiting.is_empty());
+        is_limiting.then(|| Reason {
+        name: "workers_busy",
+        text: "its workers hold as much as they finish within the ack wait, or a last attempt waits for an idle one".to_owned(),
+        advice: "start more workers",
+    })
     }
 
     /// `max_ack_pending` is reached.

@@ -4,17 +4,17 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::extensions::dead_letter::{self, HOPS_MAX, Origin};
 use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::subjects::NAME_BYTES_MAX;
 use natterjack_ordering::Letters;
 use natterjack_ordering::loops::returns_to_consumer;
-use natterjack_store::{MsgStore, Seq};
+use natterjack_store::MsgStore;
 
 use crate::clock::Now;
 use crate::consumer::persistence::delta::Change;
 use crate::consumer::{Consumer, Consumers};
+use crate::effect::Level;
 use crate::effect::{Effects, SendResult};
 
-/// Longest text of a term that is kept, bytes.
-const TERM_BYTES_MAX: usize = 512;
 /// Attempts in one turn.
 const TURN_ATTEMPTS: usize = 256;
 
@@ -25,12 +25,11 @@ impl Consumer {
 
     /// Makes a pending message a dead letter, after a `term` with this text or else at `max_deliver`. Returns `false` if
     /// the consumer has no dead-letter subject.
-    pub(crate) fn mark_dead(&mut self, sseq: u64, term: Option<&str>) -> bool {
+    pub(crate) fn mark_dead(&mut self, sseq: u64, term: Option<&[u8]>) -> bool {
         if self.dead_letter_subject().is_none() || !self.state.pending.contains(sseq) {
             return false;
         }
         if !self.state.is_dead(sseq) {
-            let term = term.map(|text| &text.as_bytes()[..text.floor_char_boundary(TERM_BYTES_MAX)]);
             self.change(Change::DeadLetter { sseq, term });
             self.cancel_redelivery(sseq);
             self.set_due(sseq, u64::MAX);
@@ -42,7 +41,7 @@ impl Consumer {
     /// Makes a message a dead letter if it has had its last delivery. Returns whether it did.
     pub(crate) fn mark_dead_if_exhausted(&mut self, now: Now, sseq: u64, fx: &mut dyn Effects) -> bool {
         let is_exhausted = self.dead_letter_subject().is_some()
-            && u64::try_from(self.config.max_deliver).is_ok_and(|max| self.state.count(sseq) >= max);
+            && u64::try_from(self.config.max_deliver).is_ok_and(|max| self.charged(sseq) >= max);
         if is_exhausted {
             self.on_max_deliver(now, sseq, self.state.count(sseq), fx);
         }
@@ -56,16 +55,21 @@ impl Consumer {
     }
 
     fn send_dead_letter(
-        &self,
+        &mut self,
         sseq: u64,
         stream: &StreamConfig,
         store: &dyn MsgStore,
         fx: &mut dyn Effects,
     ) -> Result<(), String> {
+        let seq = self.state.original(sseq);
+        let message = self
+            .load(store, sseq)
+            .map_err(|_| format!("message {seq} is damaged"))?;
+        self.block_key(seq, &message);
         let subject = self.dead_letter_subject().unwrap_or_default();
-        let message = store
-            .load(Seq(sseq))
-            .map_err(|_| format!("message {sseq} is damaged"))?;
+        if let Some(obstacle) = fx.dead_letter_obstacle(subject.as_bytes()) {
+            return Err(obstacle.to_owned());
+        }
         // The stream's subjects may have changed since the consumer was checked.
         if returns_to_consumer(stream, &self.config, subject) {
             return Err("loop: the consumer would get its own dead letters".to_owned());
@@ -74,14 +78,22 @@ impl Consumer {
             stream: &self.names.stream,
             consumer: &self.name,
             consumer_created: self.created,
-            seq: sseq,
+            seq,
             subject: message.subject(),
             stored: GoTime(message.ts_ns()),
             deliveries: self.state.count(sseq),
-            term: self.state.term_of(sseq),
+            term: if self.state.is_dead(sseq) {
+                self.state.term_of(sseq)
+            } else {
+                Some(dead_letter::EXPIRED)
+            },
         };
-        let headers = dead_letter::headers(message.headers(), &origin)
-            .ok_or_else(|| format!("loop: message {sseq} has been a dead letter {HOPS_MAX} times"))?;
+        let round = self
+            .state
+            .redriven(sseq)
+            .map_or(self.state.extras().round, |redriven| redriven.id);
+        let headers = dead_letter::headers_of_round(message.headers(), &origin, round)
+            .ok_or_else(|| format!("loop: message {seq} has been a dead letter {HOPS_MAX} times"))?;
         match fx.send_dead_letter(subject.as_bytes(), self.id, sseq, &headers, message.payload()) {
             SendResult::Taken { .. } => Ok(()),
             SendResult::NoInterest => Err(Letters::NO_STREAM.to_owned()),
@@ -102,8 +114,23 @@ impl Consumers {
         released: &mut Vec<u64>,
     ) -> Option<()> {
         let consumer = self.local_mut(id)?;
+        for location in std::mem::take(&mut consumer.tracker.as_mut()?.finished) {
+            fx.delete_dead_letter(location);
+        }
         for _ in 0..TURN_ATTEMPTS {
-            let sseq = consumer.tracker.as_mut()?.letters.take_due(now.mono_ns)?;
+            let letters = &mut consumer.tracker.as_mut()?.letters;
+            let due = letters.take_due(now.mono_ns);
+            if let Some(error) = letters.take_new_error().map(str::to_owned) {
+                let subject = consumer.dead_letter_subject().unwrap_or_default();
+                consumer.log(
+                    Level::Warning,
+                    &format!(
+                        "keeps a message, since its dead letter cannot be stored on {subject:?}: {error:?}"
+                    ),
+                    fx,
+                );
+            }
+            let sseq = due?;
             if consumer.dead_letter_subject().is_some() {
                 if let Err(error) = consumer.send_dead_letter(sseq, stream, store, fx) {
                     consumer.tracker.as_mut()?.letters.fail(sseq, now.mono_ns, &error);
@@ -127,12 +154,24 @@ impl Consumers {
         let Some(tracker) = &mut consumer.tracker else {
             return false;
         };
-        let is_stored = tracker.letters.on_reply(sseq, reply, now.mono_ns);
-        if is_stored {
+        let domain = tracker.letters.on_reply(sseq, reply, now.mono_ns);
+        if let Some(name) = domain.as_deref().map(str::as_bytes) {
             tracker.letters.stored = tracker.letters.stored.saturating_add(1);
-            consumer.finish_dead_letter(now, Change::Ack { sseq });
+            tracker.end_expiring(sseq);
+            if *name != *consumer.state.extras().domain && name.len() <= NAME_BYTES_MAX {
+                consumer.change(Change::Domain { name });
+            }
+            let is_pending = consumer.state.pending.contains(sseq);
+            consumer.finish_dead_letter(
+                now,
+                if is_pending {
+                    Change::Ack { sseq }
+                } else {
+                    Change::Copied { sseq }
+                },
+            );
         }
         self.reschedule(id, now);
-        is_stored
+        domain.is_some()
     }
 }

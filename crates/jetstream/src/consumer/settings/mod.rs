@@ -2,8 +2,13 @@
 //! without settings has no tracker, and runs none of this.
 
 mod dead_letters;
+mod expiry;
+mod locks;
 mod order;
+mod redrive;
+mod refilter;
 mod retries;
+mod workers;
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
@@ -12,7 +17,9 @@ use natterjack_store::MsgStore;
 
 use super::{Consumer, Consumers};
 use crate::clock::Now;
+use crate::consumer::Names;
 use crate::effect::Effects;
+use crate::effect::Level;
 
 impl Consumer {
     /// Reads the settings from the configuration.
@@ -21,7 +28,7 @@ impl Consumer {
             ConsumerSettings::effective(&self.config),
             self.state.held.as_deref(),
         );
-        if self.tracker.is_some() || held.is_some() || !settings.is_empty() {
+        if self.tracker.is_some() || held.is_some() || self.state.extras.is_some() || !settings.is_empty() {
             self.tracker.get_or_insert_default().configure(settings, held);
         }
     }
@@ -34,10 +41,28 @@ impl Consumer {
             return 0;
         };
         tracker.drop_lanes();
-        tracker.resumed.retain(|sseq| self.state.pending.contains(*sseq));
+        for due in [&mut tracker.resumed, &mut tracker.isolated, &mut tracker.ignored] {
+            due.retain(|sseq| self.state.pending.contains(*sseq));
+        }
         let held = self.state.held.as_ref();
         tracker.waiting = held.map_or(0, |held| held.count_waiting(&self.filters, cursor, store));
+        let redriven = self
+            .state
+            .extras()
+            .redriven
+            .keys()
+            .filter(|number| self.state.is_skipped(**number));
+        tracker.waiting = tracker.waiting.saturating_add(redriven.count() as u64);
         tracker.waiting
+    }
+
+    /// Logs that this consumer does what `text` says.
+    pub(crate) fn log(&self, level: Level, text: &str, fx: &mut dyn Effects) {
+        let Names { account, stream, .. } = &*self.names;
+        fx.log(
+            level,
+            &format!("Consumer '{account} > {stream} > {}' {text}", self.name),
+        );
     }
 
     pub(super) fn status(&self, now: Now) -> Option<ConsumerStatus> {
@@ -46,7 +71,20 @@ impl Consumer {
             .as_ref()
             .filter(|tracker| !tracker.settings.is_empty())?;
         let (held, delayed) = (self.state.held.as_deref(), self.state.pending.delayed());
-        Some(tracker.status(held, delayed, now.mono_ns, GoTime(now.wall_ns)))
+        let mut status = tracker.status(held, delayed, now.mono_ns, GoTime(now.wall_ns));
+        let extras = self.state.extras();
+        if let Some(ordering) = &mut status.ordering {
+            ordering.first_waiting_seq = self.state.original(ordering.first_waiting_seq);
+            (ordering.blocked, ordering.blocked_keys) = (extras.blocks.len() as u64, self.blocked_keys());
+        }
+        if let Some(letters) = &mut status.dead_letters {
+            letters.domain = String::from_utf8_lossy(&extras.domain).into_owned();
+            letters.redriven = extras.redriven.len() as u64;
+        }
+        if let Some(workers) = &mut status.workers {
+            workers.superseded = extras.holds.len() as u64;
+        }
+        Some(status)
     }
 }
 

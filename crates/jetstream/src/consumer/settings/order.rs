@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use natterjack_jsapi::extensions::LOOK_AHEAD;
+use natterjack_ordering::Lock;
 use natterjack_ordering::{Held, Lanes, QUEUE_MAX, Verdict, read_tail};
 use natterjack_store::{LoadError, Message, MsgStore, Seq};
 
@@ -28,7 +29,7 @@ impl Consumer {
         held.is_some_and(|held| sseq < self.cursor() && held.is_waiting(sseq, subject))
     }
 
-    fn add_waiting(&mut self, count: i64) {
+    pub(super) fn add_waiting(&mut self, count: i64) {
         if let Some(tracker) = &mut self.tracker {
             tracker.waiting = tracker.waiting.saturating_add_signed(count);
         }
@@ -56,12 +57,14 @@ impl Consumer {
 
     /// Starts a turn. Also runs without clients, so that the ack floor follows removals.
     pub(crate) fn prepare_lanes(&mut self, now: Now, store: &dyn MsgStore) -> Option<()> {
+        self.drop_unwanted_locks();
         if !self.is_ordered() {
             self.tracker.as_mut()?.lanes = None;
             return None;
         }
         (self.hold_until <= now.mono_ns).then_some(())?;
         if self.lanes().is_none() {
+            self.follow_filters(store);
             self.build_lanes(now, store)?;
         }
         self.lanes()?.start_turn();
@@ -77,13 +80,14 @@ impl Consumer {
         let mut lanes = Lanes::new(order, held.into_iter().flat_map(Held::tails));
         let (mut damaged, mut dropped) = (Vec::new(), Vec::new());
         for pending in self.state.pending.iter() {
-            match store.load(Seq(pending.sseq)) {
+            match self.load(store, pending.sseq) {
                 Ok(message) => lanes.lock(&message),
                 Err(error) => damaged.extend((error == LoadError::Lost).then_some(Seq(pending.sseq))),
             }
         }
         for sseq in held.into_iter().flat_map(Held::skipped).copied() {
-            match store.load(Seq(sseq)) {
+            match self.load(store, sseq) {
+                Ok(m) if self.state.is_redriven(sseq) => lanes.enqueue_redriven(&m),
                 Ok(m) if self.filters.matches(m.subject()) => lanes.enqueue(sseq, m.subject(), m.headers()),
                 loaded => dropped.push((sseq, matches!(loaded, Err(LoadError::Lost)))),
             }
@@ -95,6 +99,15 @@ impl Consumer {
                 .map(|(sseq, _)| Seq(*sseq)),
         );
         (!self.awaits_repair(now, store, &damaged)).then_some(())?;
+        let extras = self.state.extras();
+        extras
+            .holds
+            .values()
+            .for_each(|hold| lanes.add_lock(Lock::Hold, &hold.key, 1));
+        extras
+            .blocks
+            .values()
+            .for_each(|key| lanes.add_lock(Lock::Block, key, 1));
         self.tracker.as_mut()?.lanes = Some(lanes);
         for (sseq, is_lost) in dropped {
             self.on_skipped_removed(sseq, is_lost);
@@ -157,7 +170,17 @@ impl Consumer {
     /// Finds a deliverable message, or gets past one that is not. Returns `None` if the consumer has to wait.
     fn step(&mut self, now: Now, store: &dyn MsgStore) -> Option<ControlFlow<Message>> {
         self.refill_lanes(now, store)?;
+        let is_full = self.has_most_blocks();
         let tracker = self.tracker.as_mut().filter(|tracker| !tracker.is_suspended())?;
+        if let Some(redriven) = tracker
+            .lanes
+            .as_ref()?
+            .first_redriven()
+            .and_then(|number| self.state.redriven(number))
+        {
+            return Some(ControlFlow::Break(redriven.message.clone()));
+        }
+        (!is_full && !tracker.lanes.as_ref()?.has_strays()).then_some(())?;
         let (lanes, held) = (tracker.lanes.as_mut()?, self.state.held.as_deref());
         let stale = held
             .filter(|_| lanes.is_draining)

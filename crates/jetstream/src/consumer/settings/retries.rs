@@ -33,6 +33,7 @@ impl Consumer {
 
     /// Handles the timer of a pending message. Returns `false` if it is to be redelivered as usual.
     pub(crate) fn on_due(&mut self, now: Now, sseq: u64, fx: &mut dyn Effects) -> bool {
+        self.fail_delivery(now, sseq, true);
         let Some(pending) = self.state.pending.get(sseq).copied() else {
             return true;
         };
@@ -40,7 +41,7 @@ impl Consumer {
             self.set_due(sseq, u64::MAX);
             return true;
         }
-        let may_wait = !self.redeliver_set.contains(&sseq);
+        let may_wait = !self.is_queued_again(sseq);
         let backoff_end = pending
             .sent_ns
             .saturating_add(self.ack_wait_ns(self.state.count(sseq)));
@@ -84,13 +85,25 @@ impl Consumer {
     pub(crate) fn cancel_resumption(&mut self, sseq: u64) {
         if let Some(tracker) = &mut self.tracker {
             tracker.resumed.remove(&sseq);
+            tracker.isolated.remove(&sseq);
         }
+    }
+
+    /// Whether `sseq` waits only for a worker.
+    pub(crate) fn is_queued_again(&self, sseq: u64) -> bool {
+        self.redeliver_set.contains(&sseq)
+            || self
+                .tracker
+                .as_ref()
+                .is_some_and(|tracker| tracker.isolated.contains(&sseq))
     }
 
     /// Number of messages that are due for redelivery.
     pub(crate) fn due_count(&self) -> usize {
         self.redeliver
             .len()
-            .saturating_add(self.tracker.as_ref().map_or(0, |tracker| tracker.resumed.len()))
+            .saturating_add(self.tracker.as_ref().map_or(0, |tracker| {
+                tracker.resumed.len().saturating_add(tracker.isolated.len())
+            }))
     }
 }

@@ -4,6 +4,7 @@ use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::request::MsgGet;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::Seq;
+use natterjack_store::disk::Disk as _;
 
 use super::{SECOND, World};
 use crate::direct;
@@ -49,6 +50,8 @@ fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
 #[test]
 fn a_damaged_message_can_be_deleted() {
     let (mut world, _) = damaged(1, 0);
+    world.group.stream.config.deny_delete = true;
+    assert!(world.group.check_delete(1).is_err());
     assert_eq!(world.group.check_delete(2), Ok(()));
     world.command(crate::Command::Delete { seq: 2, erase: true });
     let state = world.group.store().state();
@@ -163,4 +166,38 @@ fn a_damaged_last_message_is_not_taken_for_an_empty_subject() {
     world.publish("s.source", "third");
     world.advance(SECOND);
     assert!(world.group.store().last_for(b"s.run").is_some());
+}
+
+#[test]
+fn a_replica_does_not_take_an_older_value_for_the_last_while_a_subject_is_unknown() {
+    let mut world = World::new(|_| {});
+    for (subject, payload) in [("s.a", "first"), ("s.a", "second")] {
+        world.publish(subject, payload);
+    }
+    world.advance(SECOND);
+    world.checkpoint();
+    // A segment that is cut short makes the store rebuild the subject index.
+    let mut files = world.disk.files().into_iter().map(|(path, _)| path);
+    let segment = files
+        .find(|path| path.extension().is_some_and(|kind| kind == "dat"))
+        .unwrap();
+    let content = world.disk.content(&segment).unwrap();
+    let end = content.windows(6).position(|bytes| bytes == b"second").unwrap();
+    world
+        .disk
+        .open_existing(&segment)
+        .unwrap()
+        .shrink(end as u64)
+        .unwrap();
+    let mut world = world.restart(|_| {});
+    world.group.stream.config.num_replicas = 3;
+    let last_of = |subject: &str| MsgGet {
+        last_by_subj: subject.into(),
+        ..MsgGet::default()
+    };
+    assert!(world.group.check_last_get(&last_of("s.a")).is_err());
+    world.publish("s.b", "third");
+    assert_eq!(world.group.check_last_get(&last_of("s.b")), Ok(()));
+    let answer = world.publish_with("s.a", "stale", &[("Nats-Expected-Last-Subject-Sequence", "1")]);
+    assert!(answer.contains("message 2 is damaged"), "{answer}");
 }

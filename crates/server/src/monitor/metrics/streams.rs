@@ -112,6 +112,19 @@ const DEAD_LETTERS: &[Column<DeadLetterStatus>] = &[
     ),
 ];
 
+const SETTINGS: &[Column<ConsumerStatus>] = &[
+    (
+        "consumer_expired_total",
+        "Messages that expired unprocessed and without a dead letter.",
+        |s| s.expired,
+    ),
+    (
+        "consumer_keys_blocked",
+        "Dead letters that block their keys.",
+        |s| s.ordering.as_ref().map_or(0, |o| o.blocked),
+    ),
+];
+
 const DELAYED: &[Column<DelayedStatus>] = &[(
     "consumer_delayed_messages",
     "Messages that wait for a nak's delay or a backoff.",
@@ -153,6 +166,7 @@ pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
             .map(|(stream, stats)| ((*stream).clone().with("consumer", &stats.name), stats));
         let rows: Vec<_> = rows.collect();
         page.table(CONSUMER, &rows);
+        page.table(SETTINGS, &with_setting(&rows, |status| Some(status)));
         page.table(ORDERING, &with_setting(&rows, |status| status.ordering.as_ref()));
         page.table(
             DEAD_LETTERS,

@@ -1,6 +1,10 @@
-//! Order per key, dead letters and delayed retries: single cases here, and random schedules in `model`.
+//! Order per key, dead letters and delayed retries: single cases, and random schedules in the two models.
 
+mod dead_letters;
 mod model;
+mod servers;
+mod workers;
+mod workers_model;
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};

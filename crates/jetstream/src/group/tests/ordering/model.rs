@@ -10,79 +10,15 @@ use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, ORDER_BY};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::Seq;
 
+use super::servers::Servers;
 use super::{FETCH, STORED, set};
-use crate::group::tests::replication::replicas::{ReplicaPair, SeededRng};
-use crate::group::tests::{Recorder, SECOND, World, stream};
-use crate::{Command, Incoming, Now, StreamGroup};
+use crate::group::tests::replication::replicas::SeededRng;
+use crate::group::tests::{SECOND, stream};
+use crate::{Command, Incoming};
 
 const ID: u32 = 1;
 /// Each of these makes the second token of a subject part of the key, and the first two nothing else.
 const ORDERS: [&str; 3] = ["tokens:2", "header:K", "subject"];
-
-/// One server or two replicas.
-enum Servers {
-    One(Option<Box<World>>),
-    Two(Box<ReplicaPair>),
-}
-
-type Server<'a> = (&'a mut StreamGroup, &'a mut Recorder, Now);
-
-impl Servers {
-    fn leader(&mut self) -> Server<'_> {
-        match self {
-            Self::One(world) => world.as_mut().map(|w| (&mut w.group, &mut w.fx, w.now)).unwrap(),
-            Self::Two(pair) => {
-                let replica = &mut pair.replicas[pair.leader];
-                (&mut replica.group, &mut replica.fx, pair.now)
-            }
-        }
-    }
-
-    /// The server that serves the consumer, unless it is being handed over.
-    fn serving(&mut self) -> Option<Server<'_>> {
-        let Self::Two(pair) = self else {
-            return Some(self.leader());
-        };
-        let replica = &mut pair.replicas[pair.serving("c")?.0];
-        Some((&mut replica.group, &mut replica.fx, pair.now))
-    }
-
-    fn recorders(&mut self) -> Vec<&mut Recorder> {
-        match self {
-            Self::One(world) => world.iter_mut().map(|world| &mut world.fx).collect(),
-            Self::Two(pair) => pair.replicas.iter_mut().map(|replica| &mut replica.fx).collect(),
-        }
-    }
-
-    fn settle(&mut self) {
-        match self {
-            Self::One(world) => drop(world.as_mut().unwrap().settle()),
-            Self::Two(pair) => pair.settle(),
-        }
-    }
-
-    fn advance(&mut self, ns: u64) {
-        match self {
-            Self::One(world) => world.iter_mut().for_each(|world| world.now = world.now.plus(ns)),
-            Self::Two(pair) => pair.now = pair.now.plus(ns),
-        }
-        if let Some((group, fx, now)) = self.serving() {
-            group.on_tick(now, fx);
-        }
-    }
-
-    /// Loses what is not committed.
-    fn fail(&mut self, config: &StreamConfig, rng: &mut SeededRng) {
-        match self {
-            Self::One(world) => {
-                let crashed = world.take().unwrap().crash(|own| own.clone_from(config));
-                *world = Some(Box::new(crashed));
-            }
-            Self::Two(pair) if rng.below(2) == 0 => pair.hand_over("c", usize::from(rng.below(2) == 0)),
-            Self::Two(pair) => pair.swap_leader(usize::from(rng.below(2) == 0)),
-        }
-    }
-}
 
 struct Model {
     servers: Servers,
@@ -112,10 +48,7 @@ impl Model {
         let retention = [Retention::Limits, Retention::WorkQueue, Retention::Interest]
             [usize::try_from(seed % 3).unwrap()];
         let stream = stream(|config| config.retention = retention);
-        let mut servers = match seed % 2 {
-            0 => Servers::One(Some(Box::new(World::new(|config| config.retention = retention)))),
-            _ => Servers::Two(Box::new(ReplicaPair::of(&stream))),
-        };
+
         let mut config = ConsumerConfig {
             name: "c".into(),
             durable_name: "c".into(),
@@ -132,12 +65,8 @@ impl Model {
         if rng.below(2) == 0 {
             set(&mut config, MAX_DELAYED, "2");
         }
-        let (group, _, now) = servers.leader();
-        let create = group.prepare_consumer("c".into(), config.clone(), now);
-        group.propose(create, None);
-        servers.settle();
         Self {
-            servers,
+            servers: Servers::new(seed % 2 == 1, &stream, &config),
             rng,
             stream,
             config,
@@ -243,7 +172,9 @@ impl Model {
             stored.filter(is_undelivered).count() as u64,
             "num_pending"
         );
-        assert!(pending >= open.iter().filter(|seq| !self.delivered.contains(seq)).count() as u64);
+        // A crash can lose a delivery that is committed already.
+        let is_unsent = |seq: &&u64| !self.delivered.contains(seq) && !consumer.state.pending.contains(**seq);
+        assert!(pending >= open.iter().filter(is_unsent).count() as u64);
     }
 
     fn publish(&mut self) {

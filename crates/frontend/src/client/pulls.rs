@@ -1,0 +1,45 @@
+//! Remembers a client's recent pull requests, to tell their consumers when its connection closes. See
+//! [`natterjack_jsapi::extensions::worker`].
+
+use std::collections::VecDeque;
+
+use natterjack_broker::router::dispatcher::Dispatcher;
+use natterjack_broker::router::message::Routed;
+use natterjack_jsapi::extensions::worker;
+
+/// Consumers that are remembered, and inboxes for each. The deliveries of others wait for their ack wait.
+const CONSUMERS_MAX: usize = 256;
+const WORKERS_MAX: usize = 256;
+
+/// The ids of the latest workers by the subject of their pulls, the least recently used subject first.
+#[derive(Debug, Default)]
+pub(super) struct Pulls(VecDeque<(Box<[u8]>, VecDeque<u64>)>);
+
+impl Pulls {
+    pub(super) fn record(&mut self, subject: &[u8], reply: &[u8]) {
+        let known = self.0.iter().rposition(|(other, _)| **other == *subject);
+        let (subject, mut workers) = known
+            .and_then(|at| self.0.remove(at))
+            .unwrap_or_else(|| (subject.into(), VecDeque::new()));
+        let id = worker::id(reply);
+        workers.retain(|other| *other != id);
+        workers.push_back(id);
+        workers.drain(..workers.len().saturating_sub(WORKERS_MAX));
+        self.0.push_back((subject, workers));
+        self.0.drain(..self.0.len().saturating_sub(CONSUMERS_MAX));
+    }
+
+    /// Publishes the notices that the workers have left.
+    pub(super) fn announce_close(&mut self, dispatcher: &mut Dispatcher) {
+        for (subject, workers) in self.0.drain(..) {
+            let mut body = worker::LEFT.to_vec();
+            body.extend(workers.iter().flat_map(|id| id.to_le_bytes()));
+            dispatcher.route_once(&Routed {
+                subject: &subject,
+                headers_len: worker::LEFT.len(),
+                body: &body,
+                ..Routed::default()
+            });
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! STREAM.REDRIVE and CONSUMER.UNBLOCK. They reach the server that serves the consumer as CONSUMER.INFO does, and are
+//! answered once their changes are committed.
+
+use std::time::Duration;
+
+use natterjack_cluster::LEVEL_WORKERS;
+use natterjack_jsapi::extensions::redrive::{
+    QUEUED, REDRIVE, Redrive, Redriven, UNBLOCK, Unblock, Unblocked, WAITING,
+};
+use natterjack_jsapi::subjects::ApiCall;
+use natterjack_jsapi::{ApiError, errors, response};
+use tokio::time::timeout;
+
+use super::StreamApiRequest;
+use crate::stream::task::StreamContext;
+use crate::time;
+
+/// Longest wait for the commit, which ends before that of a forwarding server.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Parses the subject of an API call. The calls of this file count as CONSUMER.INFO, since [`ApiCall`] is closed.
+pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
+    ApiCall::parse(suffix).or_else(|| {
+        let names = [REDRIVE, UNBLOCK]
+            .iter()
+            .find_map(|call| suffix.strip_prefix(call)?.strip_prefix('.'))?;
+        let (stream, consumer) = names
+            .split_once('.')
+            .filter(|(_, consumer)| !consumer.contains('.'))?;
+        Some(ApiCall::ConsumerInfo { stream, consumer })
+    })
+}
+
+/// The type of the response, if `suffix` is a call of this file.
+pub(super) fn response_kind(suffix: &str) -> Option<&'static str> {
+    let calls = [
+        (REDRIVE, "stream_redrive_response"),
+        (UNBLOCK, "consumer_unblock_response"),
+    ];
+    calls
+        .iter()
+        .find(|(call, _)| suffix.starts_with(call))
+        .map(|(_, kind)| *kind)
+}
+
+impl StreamApiRequest {
+    /// Changes the consumer. Returns the response, and whether it must wait for the commit.
+    fn change_dead_letters(&self, cx: &mut StreamContext, id: u32) -> Result<(Vec<u8>, bool), ApiError> {
+        if let Some(server) = cx.outbox.host.server_before(LEVEL_WORKERS) {
+            return Err(errors::stream_general(format_args!(
+                "not available until the server {server:?} is upgraded"
+            )));
+        }
+        let mut out = Vec::new();
+        if self.request.suffix.starts_with(REDRIVE) {
+            let request: Redrive = self.request.parse("Redrive", true)?;
+            let state = cx
+                .group
+                .redrive(id, &request, time::now())
+                .map_err(errors::consumer_invalid_policy)?;
+            let mut redriven = Redriven::default();
+            state.clone_into(&mut redriven.state);
+            response::record(&mut out, self.kind, &redriven);
+            return Ok((
+                out,
+                !request.subject.is_empty() && [QUEUED, WAITING].contains(&state),
+            ));
+        }
+        let request: Unblock = self.request.parse("Unblock", true)?;
+        if request.all == (request.seq != 0) {
+            return Err(errors::BAD_REQUEST);
+        }
+        let mut unblocked = Unblocked::default();
+        unblocked.count =
+            cx.group
+                .consumers()
+                .unblock(id, (!request.all).then_some(request.seq), time::now());
+        response::record(&mut out, self.kind, &unblocked);
+        Ok((out, true))
+    }
+
+    /// Handles the request for consumer `name`, and passes it and its response to `respond`.
+    pub(super) fn handle_dead_letter_call(
+        self,
+        cx: &mut StreamContext,
+        name: &str,
+        respond: impl FnOnce(Self, Vec<u8>) + Send + 'static,
+    ) {
+        let id = cx
+            .group
+            .consumers()
+            .lookup(name)
+            .ok_or(errors::CONSUMER_NOT_FOUND);
+        let served = id.and_then(|id| {
+            cx.serves_consumer(id)
+                .then_some(id)
+                .ok_or(errors::CLUSTER_NOT_AVAIL)
+        });
+        match served.and_then(|id| Ok((id, self.change_dead_letters(cx, id)?))) {
+            Ok((id, (response, true))) => {
+                let (reply, committed) = cx.outbox.commits.add();
+                cx.group.confirm_changes(id, &reply, &mut cx.outbox);
+                tokio::spawn(async move {
+                    let response = match timeout(COMMIT_TIMEOUT, committed).await {
+                        Ok(Ok(())) => response,
+                        _ => self.error_response(&errors::CLUSTER_NOT_AVAIL),
+                    };
+                    respond(self, response);
+                });
+            }
+            Ok((_, (response, false))) => respond(self, response),
+            Err(error) => {
+                let response = self.error_response(&error);
+                respond(self, response);
+            }
+        }
+    }
+}

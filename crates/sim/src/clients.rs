@@ -1,6 +1,8 @@
 //! Simulated clients, which behave like the official ones: publishers that retry a message with the same id until it is
 //! acknowledged, and subscribers that acknowledge most deliveries.
 
+pub(crate) mod workers;
+
 use natterjack_jetstream::{Command, Incoming};
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_raft::member::ServerId;
@@ -134,17 +136,7 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
     let Some(ack) = AckSubject::parse(reply.as_bytes()) else {
         return;
     };
-    // An unanswered delivery blocks its key for a whole ack wait, so ordered consumers get fewer of those.
-    let (body, confirm): (&[u8], _) = match random(if spec.is_ordered { 400 } else { 20 }) {
-        3..13 if spec.is_ordered => (b"-NAK", None),
-        13..33 if spec.is_ordered => {
-            world
-                .checks()
-                .order
-                .lock()
-                .terminated(spec.id, name, ack.stream_seq);
-            (b"+TERM", Some(format!("acked.{name}.{}", ack.stream_seq)))
-        }
+    let (body, confirm): (&[u8], _) = match random(20) {
         0 => return,
         1 => (b"-NAK", None),
         2 => (b"+WPI", None),

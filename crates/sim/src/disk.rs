@@ -259,7 +259,12 @@ impl ServerDisk {
     pub(crate) fn replace(&self, image: Image) {
         let mut state = self.state.lock();
         Image(state.disk, state.catalog) = image;
-        self.checks.votes.lock().lost(self.me);
+        let mut votes = self.checks.votes.lock();
+        votes.lost(self.me);
+        self.checks
+            .leaders
+            .lock()
+            .keep_known(|group, term| votes.is_known(group, term));
     }
 
     /// Frees everything at the end of a run.

@@ -104,6 +104,7 @@ fn describe(world: &World) -> String {
                     state.last_seq, state.lost_msgs
                 )
             });
+            text += &replica.with(|replica, _| replica.describe_groups());
         }
     }
     text

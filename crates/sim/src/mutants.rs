@@ -291,6 +291,26 @@ pub const MUTANTS: &[Mutant] = &[
         50,
         "a message is delivered before the log has the delivery",
     ),
+    detected(
+        "removal-unawaited",
+        100,
+        "a running server is removed before its streams have moved",
+    ),
+    detected(
+        "late-answers-count",
+        400,
+        "a nak or term for an earlier delivery counts for the latest one",
+    ),
+    detected(
+        "buffer-time-counts",
+        400,
+        "the ack wait runs while a delivery lies in a healthy worker's buffer",
+    ),
+    detected(
+        "superseded-unlocked",
+        400,
+        "a key moves on while a worker holds a delivery of its removed or acknowledged message",
+    ),
     drilled(
         "epochs-mixed",
         Drill::Rescue,

@@ -11,6 +11,7 @@ use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 
 use crate::checks::Checks;
+use crate::clients::workers::workers;
 use crate::clients::{cleaner, create, publisher, subscriber};
 use crate::drills::Drill;
 use crate::faults::{inject_faults, interrupt_elections, long_absence, move_consumer};
@@ -183,7 +184,11 @@ async fn run_scenario(
             world.checks().order.lock().watch(spec.id);
         }
         for (number, name) in (0..).zip(spec.consumers()) {
-            spawn(subscriber(world.clone(), *spec, name, number));
+            if spec.is_ordered {
+                (0..2).for_each(|_| spawn(workers(world.clone(), *spec, name.clone(), is_over())));
+            } else {
+                spawn(subscriber(world.clone(), *spec, name, number));
+            }
         }
         for number in 0..publishers {
             spawn(publisher(world.clone(), *spec, number, is_over()));

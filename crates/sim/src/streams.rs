@@ -1,5 +1,7 @@
 //! The streams of a run and their consumers, configured as the API would create them.
 
+use std::time::Duration;
+
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::stream::{Context, Create, NoStreams, check_create};
@@ -25,6 +27,8 @@ pub(crate) enum Kind {
 pub(crate) const ACCOUNT: &str = "$G";
 /// The consumer with two replicas, which has a group of its own while its stream has more.
 pub(crate) const OWN_GROUP: &str = "own";
+/// `ack_wait` of all consumers.
+pub(crate) const ACK_WAIT: Duration = Duration::from_secs(1);
 /// `max_msgs` of the limited stream.
 pub(crate) const LIMIT: u64 = 150;
 
@@ -119,7 +123,7 @@ pub(crate) fn consumer(spec: &Spec, name: &str) -> ConsumerConfig {
         name: name.into(),
         durable_name: name.into(),
         ack_policy: AckPolicy::Explicit,
-        ack_wait: Nanos(1_000_000_000),
+        ack_wait: Nanos(i64::try_from(ACK_WAIT.as_nanos()).unwrap_or(0)),
         max_deliver: -1,
         max_ack_pending: 1000,
         num_replicas: if name == OWN_GROUP { 2 } else { 0 },

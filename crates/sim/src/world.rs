@@ -339,10 +339,16 @@ impl World {
         messages
     }
 
+    pub(crate) fn disconnect(&self, name: &str) {
+        self.0.clients.lock().remove(name);
+    }
+
+    /// A client whose name is one token also receives the subjects below it.
     pub(crate) fn deliver(&self, from: ServerId, messages: Vec<ClientMessage>) {
         let clients = self.0.clients.lock();
         for message in messages {
-            if let Some(client) = clients.get(&message.to)
+            let first_token = message.to.split('.').next().unwrap_or_default();
+            if let Some(client) = clients.get(&message.to).or_else(|| clients.get(first_token))
                 && self.network().passes(from, client.home)
             {
                 let _receiver_dropped = client.inbox.send(message);

@@ -22,6 +22,11 @@ impl Leaders {
         ))
     }
 
+    /// Forgets the terms that no disk knows any more, since an election cannot avoid them.
+    pub(crate) fn keep_known(&mut self, is_known: impl Fn(u64, u64) -> bool) {
+        self.0.retain(|(group, term), _| is_known(*group, *term));
+    }
+
     /// The number of terms that had a leader.
     pub(crate) fn count(&self) -> usize {
         self.0.len()

@@ -4,6 +4,7 @@ pub(crate) mod copies;
 pub(crate) mod deliveries;
 pub(crate) mod digests;
 pub(crate) mod leaders;
+pub(crate) mod leases;
 pub(crate) mod logs;
 pub(crate) mod messages;
 pub(crate) mod order;
@@ -39,6 +40,7 @@ pub(crate) struct Checks {
     pub(crate) messages: Mutex<messages::Messages>,
     pub(crate) deliveries: Mutex<deliveries::Deliveries>,
     pub(crate) order: Mutex<order::Order>,
+    pub(crate) leases: Mutex<leases::Leases>,
     pub(crate) copies: Mutex<copies::Copies>,
     violation: Mutex<Option<String>>,
     has_violation: AtomicBool,

@@ -10,11 +10,19 @@ use super::CheckResult;
 /// A group and a server.
 type Member = (u64, ServerId);
 
+/// A vote, and which of its two servers still have their disks.
+#[derive(Debug)]
+struct Given {
+    candidate: ServerId,
+    voter_knows: bool,
+    candidate_knows: bool,
+}
+
 /// Votes of all members.
 #[derive(Debug, Default)]
 pub(crate) struct Votes {
     /// Candidates, by member and term.
-    given: BTreeMap<(Member, u64), ServerId>,
+    given: BTreeMap<(Member, u64), Given>,
     /// The last vote reported as durable.
     durable: BTreeMap<Member, Vote>,
 }
@@ -26,7 +34,12 @@ impl Votes {
         if vote.committed {
             return Ok(());
         }
-        let first = *self.given.entry((member, vote.term)).or_insert(vote.server);
+        let given = Given {
+            candidate: vote.server,
+            voter_knows: true,
+            candidate_knows: true,
+        };
+        let first = self.given.entry((member, vote.term)).or_insert(given).candidate;
         if first == vote.server {
             return Ok(());
         }
@@ -55,13 +68,22 @@ impl Votes {
         ))
     }
 
-    /// Records that a server has lost its disk, and knows it. Its votes for other candidates still bind it. Its votes
-    /// for itself are dropped, since no other server may have seen them; the one-leader-per-term check covers elections
-    /// that it won.
+    /// Records that a server has lost its disk, and knows it. Its votes still bind it until their candidates have lost
+    /// their disks too, since then no server may know the term. The one-leader-per-term check covers elections that were won.
     pub(crate) fn lost(&mut self, server: ServerId) {
         self.durable.retain(|(_, other), _| *other != server);
-        self.given
-            .retain(|((_, voter), _), candidate| (*voter, *candidate) != (server, server));
+        self.given.retain(|((_, voter), _), given| {
+            given.voter_knows &= *voter != server;
+            given.candidate_knows &= given.candidate != server;
+            given.voter_knows || given.candidate_knows
+        });
+    }
+
+    /// Whether a disk has a vote of `group` in `term` or a later one.
+    pub(crate) fn is_known(&self, group: u64, term: u64) -> bool {
+        self.durable
+            .iter()
+            .any(|((other, _), vote)| *other == group && vote.term >= term)
     }
 
     /// Records that a server's disk was restored from a backup without its knowledge.

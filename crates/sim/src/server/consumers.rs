@@ -10,6 +10,7 @@ use natterjack_cluster::driver::{
     ready_servers,
 };
 use natterjack_cluster::{Node as _, leadership};
+use natterjack_jetstream::GroupedConsumer;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{GroupAction, GroupKey, GroupServers, Now};
 use natterjack_jsapi::GoTime;
@@ -67,6 +68,15 @@ impl SimReplica {
         consumers
             .lookup(name)
             .filter(|id| consumers.served_by(*id).is_none())
+    }
+
+    /// The state of the consumers' groups, for the report of a failure.
+    pub(crate) fn describe_groups(&self) -> String {
+        let describe = |grouped: GroupedConsumer<'_>| {
+            let status = self.groups.member(grouped.key).map(|member| member.status());
+            format!("\n      {}: {:?}, {status:?}", grouped.name, grouped.group)
+        };
+        self.group.consumer_groups().map(describe).collect()
     }
 
     /// Runs `call` at the stream's leader, unless the network loses it.

@@ -10,7 +10,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use natterjack_cluster::driver::{Network, Registration, is_stream};
 use natterjack_cluster::membership::identity;
 use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses};
-use natterjack_cluster::{LEVEL_REPAIR, Peer};
+use natterjack_cluster::{LEVEL_WORKERS, Peer};
 use natterjack_raft::member::{
     AppliedState, Channel, ElectionAction, Elections, Inbox, JournalLog, Liveness, ServerId, Start, Transport,
 };
@@ -116,7 +116,7 @@ impl Links {
             is_online: known.is_online(),
             last_seen: now() - known.liveness.at,
             has_jetstream: !known.heartbeat.is_removed,
-            level: LEVEL_REPAIR,
+            level: LEVEL_WORKERS,
             ..Peer::default()
         };
         state.known.iter().map(peer).collect()

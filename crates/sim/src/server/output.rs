@@ -15,6 +15,8 @@ use crate::time::random;
 #[derive(Debug)]
 pub(crate) struct ClientMessage {
     pub(crate) to: String,
+    /// The subject in the stream, if this is a delivery.
+    pub(crate) subject: String,
     /// The ack subject, if this is a delivery.
     pub(crate) reply: Option<String>,
     pub(crate) payload: String,
@@ -63,6 +65,7 @@ impl Effects for Outbox {
         }
         self.messages.push(ClientMessage {
             to: text(delivery.to),
+            subject: text(delivery.message.subject()),
             reply: Some(reply),
             payload: id,
         });
@@ -91,6 +94,7 @@ impl Effects for Outbox {
         };
         self.messages.push(ClientMessage {
             to,
+            subject: String::new(),
             reply: None,
             payload,
         });

@@ -81,6 +81,10 @@ fn with<T>(replica: &Mutex<SimReplica>, work: impl FnOnce(&mut SimReplica, Now) 
 }
 
 fn load(links: &Links, opening: &Opening, identity: Identity) -> io::Result<Loaded> {
+    // The disk belongs to the server's next process by now.
+    if links.has_ended() {
+        return Err(io::ErrorKind::Interrupted.into());
+    }
     let (world, assigned, Identity { group, key, stream }) = (&links.world, &opening.assigned, identity);
     let (disk, checks) = (world.disk(links.me), world.checks());
     let import = disk

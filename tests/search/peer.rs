@@ -13,6 +13,8 @@ const KNOWN: &[(&str, &str)] = &[
     ("TEMPLATE", "nats-server 2.15 has dropped templates"),
     ("template", "nats-server 2.15 has dropped templates"),
     ("CONSUMER.EXPLAIN", "our extension"),
+    ("CONSUMER.UNBLOCK", "our extension"),
+    ("STREAM.REDRIVE", "our extension"),
     ("natterjack.", "nats-server does not read our metadata"),
     (
         "subject is longer than",

@@ -120,8 +120,11 @@ async def case_pause_purge_and_reset_in_a_priority_group() -> None:
         await accepted(client, "CONSUMER.PAUSE.S.c", {})
         assert sequences(await fetch(client, group="g")) == [2]
         await accepted(client, "CONSUMER.RESET.S.c", {"seq": 1})
-        assert sequences(await fetch(client, group="g")) == [1, BACKLOG + 1]
+        held = await fetch(client, group="g")
+        assert sequences(held) == [1, BACKLOG + 1]
         await accepted(client, "STREAM.PURGE.S", {"filter": "s.hot", "keep": 3})
+        assert await fetch(client, group="g") == [], "a worker still has the purged message"
+        await held[0].ack_sync(TIMEOUT)
         assert await drain(client, group="g") == [BACKLOG - 2, BACKLOG - 1, BACKLOG]
         assert await position(client) == (BACKLOG, 1, 0)
 
@@ -152,6 +155,38 @@ async def case_a_dead_letter_waits_for_a_missing_and_for_a_full_target() -> None
         await stores(client, "S", BACKLOG - 1)
         await stores(client, "D", 1)
         assert sequences(await fetch(client)) == [2]
+
+
+async def case_a_target_that_would_drop_dead_letters_is_refused_now_or_later() -> None:
+    async with Server() as server, await nats.connect(server.url) as client:
+        await prepare(client, {}, "workqueue")
+        target = {"name": "D", "subjects": ["dead"]}
+        obstacles: list[Json] = [{"no_ack": True}, {"max_msg_size": 100}, {"max_msgs_per_subject": 1}, {"retention": "interest"}]
+        for obstacle in obstacles:
+            await accepted(client, "STREAM.CREATE.D", {**target, **obstacle})
+            for subject in ["dead", "D", "dead.{stream}"]:
+                answer = await api(client, "CONSUMER.CREATE.S.c", declaration({DEAD_LETTER: subject}))
+                assert answer["error"]["err_code"] == 10094, answer
+            await accepted(client, "STREAM.DELETE.D")
+
+        await accepted(client, "CONSUMER.CREATE.S.c", declaration({**ORDERED, DEAD_LETTER: "dead"}))
+        await accepted(client, "STREAM.CREATE.D", {**target, "retention": "interest"})
+        await (await block(client)).term()
+
+        async def is_refused() -> bool:
+            return "interest" in (await accepted(client, "CONSUMER.EXPLAIN.S.c"))["dead_letters"].get("last_error", "")
+
+        await eventually("the target refuses", is_refused)
+        await stores(client, "S", BACKLOG)
+        await accepted(client, "CONSUMER.CREATE.D.c", {**declaration({}), "stream_name": "D"})
+        await stores(client, "D", 1)
+        await stores(client, "S", BACKLOG - 1)
+
+
+async def case_the_guide_shows_the_go_program_that_is_checked() -> None:
+    checkout = pathlib.Path(__file__).resolve().parents[3]
+    _, program = (checkout / "tests/clients/go/billing/main.go").read_text().split("\n", 1)
+    assert program in (checkout / "crates/server/docs/ordering.md").read_text()
 
 
 async def case_a_loop_is_refused_in_any_spelling() -> None:

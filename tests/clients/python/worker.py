@@ -1,4 +1,4 @@
-"""Workers that use nats-py as any application does. tests/cluster/scenarios/ordering.rs describes their input and output."""
+"""A worker that uses nats-py as any application does. tests/cluster/scenarios/ordering.rs describes its input and output."""
 
 import asyncio
 import os
@@ -6,38 +6,26 @@ import sys
 
 import nats
 from nats.aio.msg import Msg
-from nats.js import JetStreamContext
-
-WORKERS = 2
-RETRY_DELAY = 0.05
 
 
 async def handle(message: Msg) -> None:
-    def report(outcome: str) -> None:
+    def report(step: str) -> None:
         # One write, since other processes append to the same file.
-        os.write(sys.stdout.fileno(), f"python {message.metadata.sequence.stream} {outcome}\n".encode())
+        os.write(sys.stdout.fileno(), f"python {message.metadata.sequence.stream} {step}\n".encode())
 
+    report("begun")
     fate = message.data.decode().split()[0]
-    if fate == "term":
+    if fate == "crash":
         report("failed")
-        await message.term()
-    elif fate == "fail" or (fate == "retry" and message.metadata.num_delivered == 1):
+        os._exit(1)
+    if fate == "retry" and message.metadata.num_delivered == 1:
         report("failed")
-        await message.nak(delay=RETRY_DELAY)
-    else:
-        report("done")
-        await message.ack()
-
-
-async def work(js: JetStreamContext) -> None:
-    subscription = await js.pull_subscribe_bind("workers", "EVENTS")
-    while True:
-        try:
-            for message in await subscription.fetch(1, timeout=1):
-                await handle(message)
-        except (nats.errors.Error, asyncio.TimeoutError):
-            # A pull fails at once while the consumer has no leader.
-            await asyncio.sleep(RETRY_DELAY)
+        await message.nak()
+        return
+    if fate == "slow":
+        await asyncio.sleep(0.2)
+    report("done")
+    await message.ack()
 
 
 async def ignore(_: Exception) -> None:
@@ -45,9 +33,16 @@ async def ignore(_: Exception) -> None:
 
 
 async def main() -> None:
-    js = (await nats.connect(sys.argv[1], error_cb=ignore)).jetstream()
+    js = (await nats.connect(sys.argv[1].split(","), error_cb=ignore)).jetstream()
     asyncio.get_running_loop().add_reader(sys.stdin, os._exit, 0)
-    await asyncio.gather(*(work(js) for _ in range(WORKERS)))
+    subscription = await js.pull_subscribe_bind("workers", "EVENTS")
+    while True:
+        try:
+            for message in await subscription.fetch():
+                await handle(message)
+        except (nats.errors.Error, asyncio.TimeoutError):
+            # A pull fails at once while the consumer has no leader.
+            await asyncio.sleep(0.05)
 
 
 asyncio.run(main())

@@ -208,7 +208,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "ordering",
-        about: "Go and Python workers keep the order per key, and dead letters are stored once, while leaders are killed",
+        about: "Go, Python and JavaScript workers keep the order per key while they crash and leaders are killed",
         is_selected: true,
         run: |c| Box::pin(ordering::run(c)),
     },

@@ -1,10 +1,12 @@
 //! Order per key and dead letters with unchanged official clients, while leaders are killed.
 //!
-//! A worker of `tests/clients` gets a server's URL, and pulls from the consumer `workers` of `EVENTS` until its standard
-//! input closes. The first word of a payload is its fate: `term` is terminated, `fail` always gets a nak, `retry` gets
-//! one on its first delivery, and the rest an ack. Before it answers, the worker prints `LANGUAGE SEQUENCE done|failed`.
-//! All workers append to one file, which puts their deliveries into one order.
+//! A worker of `tests/clients` gets the servers' URLs, and reads the consumer `workers` of `EVENTS` with its client's
+//! defaults until its standard input closes. The first word of a payload is its fate: `slow` takes 200 ms, `retry` gets a
+//! nak on its first delivery, `crash` ends the worker, and the rest get an ack at once. A worker prints
+//! `LANGUAGE SEQUENCE begun` when it begins, and `done` or `failed` likewise before it answers. All workers append to one
+//! file, which puts their work into one order.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use async_nats::jetstream::message::PublishMessage;
 use futures_util::future::try_join_all;
 use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
+
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -22,9 +25,11 @@ use crate::check::RECOVERY_TIMEOUT;
 use crate::probes::{self, call};
 use crate::servers::Cluster;
 
-const LANGUAGES: [&str; 2] = ["go", "python"];
-const KEYS: usize = 7;
-/// Messages that are published before each kill. A key gets more than the server remembers by sequence.
+const LANGUAGES: [&str; 3] = ["go", "python", "node"];
+const KEYS: usize = 47;
+/// The message that crashes its workers.
+const CRASHING: usize = 105;
+/// Messages that are published before each kill.
 const ROUND_MESSAGES: usize = 200;
 const CONSUMER_INFO: &str = "CONSUMER.INFO.EVENTS.workers";
 /// The API calls that name the leaders to kill, in turn.
@@ -39,8 +44,8 @@ struct Event {
 impl Event {
     fn new(n: usize) -> Self {
         let fate = match n % 20 {
-            3 => "term",
-            11 => "fail",
+            _ if n == CRASHING => "crash",
+            3 | 7 | 11 | 15 | 19 => "slow",
             6 | 17 => "retry",
             _ => "ack",
         };
@@ -58,33 +63,55 @@ type Events = BTreeMap<u64, Event>;
 struct Delivery {
     language: String,
     seq: u64,
-    is_done: bool,
+    step: String,
 }
 
 /// The worker processes, and the file with their output.
 struct Workers {
-    processes: Vec<Child>,
+    processes: RefCell<Vec<Child>>,
+    urls: String,
     output: PathBuf,
 }
 
 impl Workers {
     fn start(cluster: &Cluster) -> Outcome<Self> {
-        let mut workers = Self {
-            processes: Vec::new(),
+        let urls: Vec<String> = (0..cluster.nodes.len()).map(|n| cluster.url(n)).collect();
+        let workers = Self {
+            processes: RefCell::default(),
+            urls: urls.join(","),
             output: cluster.folder().join("deliveries"),
         };
-        for (n, language) in LANGUAGES.iter().enumerate() {
-            let output = File::options().append(true).create(true).open(&workers.output)?;
-            let mut command = worker(language).ok_or("the worker is not installed")?;
-            command.arg(cluster.url(n)).stdin(Stdio::piped()).stdout(output);
-            workers.processes.push(command.spawn()?);
+        for language in LANGUAGES {
+            let process = workers.spawn(language)?;
+            workers.processes.borrow_mut().push(process);
         }
         Ok(workers)
+    }
+
+    fn spawn(&self, language: &str) -> Outcome<Child> {
+        let output = File::options().append(true).create(true).open(&self.output)?;
+        let mut command = worker(language).ok_or("the worker is not installed")?;
+        Ok(command
+            .arg(&self.urls)
+            .stdin(Stdio::piped())
+            .stdout(output)
+            .spawn()?)
+    }
+
+    /// Starts the workers that have crashed again.
+    fn supervise(&self) -> Outcome {
+        for (process, language) in self.processes.borrow_mut().iter_mut().zip(LANGUAGES) {
+            if process.try_wait()?.is_some() {
+                *process = self.spawn(language)?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until a worker has had a message after `seq`.
     async fn pass(&self, seq: u64) -> Outcome {
         eventually("the workers go on", RECOVERY_TIMEOUT, || async {
+            self.supervise()?;
             let deliveries = read_deliveries(&self.output)?;
             Ok(deliveries.iter().any(|delivery| delivery.seq > seq).then_some(()))
         })
@@ -94,7 +121,7 @@ impl Workers {
 
 impl Drop for Workers {
     fn drop(&mut self) {
-        for process in &mut self.processes {
+        for process in self.processes.get_mut() {
             let _gone = process.kill();
             let _gone = process.wait();
         }
@@ -107,10 +134,10 @@ fn worker(language: &str) -> Option<std::process::Command> {
 
 fn read_deliveries(path: &Path) -> Outcome<Vec<Delivery>> {
     let parse = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [language, seq, outcome] => Ok(Delivery {
+        [language, seq, step] => Ok(Delivery {
             language: language.to_owned(),
             seq: seq.parse()?,
-            is_done: outcome == "done",
+            step: step.to_owned(),
         }),
         _ => Err(format!("a worker printed {line:?}").into()),
     };
@@ -183,46 +210,43 @@ async fn dead_letters(js: &Context) -> Outcome<Vec<(u64, String)>> {
     Ok(letters)
 }
 
-/// Checks that no key went back to an earlier message. It may repeat its latest one.
+/// Checks that one worker at a time ran a key, and that no key went back. It may repeat its latest message.
 fn check_order(events: &Events, deliveries: &[Delivery]) -> Outcome {
-    let mut latest = [0; KEYS];
-    for Delivery { seq, .. } in deliveries {
+    let mut latest = [(0, false); KEYS];
+    for Delivery { seq, step, .. } in deliveries {
         let key = events
             .get(seq)
             .ok_or_else(|| format!("{seq} was never published"))?
             .key;
-        let before = std::mem::replace(&mut latest[key], *seq);
+        let is_begun = step == "begun";
+        let (before, was_running) = std::mem::replace(&mut latest[key], (*seq, is_begun));
         if before > *seq {
-            return Err(format!("key {key} is out of order: {seq} was delivered after {before}").into());
+            return Err(format!("key {key} is out of order: {seq} ran after {before}").into());
+        } else if is_begun && was_running {
+            return Err(format!("key {key} ran {seq} beside {before}").into());
         }
     }
     Ok(())
 }
 
-/// Checks that each message is processed or a dead letter, and that none has two dead letters.
+/// Checks that the crashing message has one dead letter, and that all others are processed.
 fn check_outcomes(events: &Events, deliveries: &[Delivery], letters: &[(u64, String)]) -> Outcome {
-    let mut dead = BTreeSet::new();
-    for (seq, payload) in letters {
-        if events.get(seq).is_none_or(|event| event.payload != *payload) {
-            return Err(format!("the dead letter of {seq} has the payload {payload:?}").into());
-        }
-        if !dead.insert(*seq) {
-            return Err(format!("{seq} has two dead letters").into());
-        }
+    let done: BTreeSet<u64> = deliveries
+        .iter()
+        .filter(|d| d.step == "done")
+        .map(|d| d.seq)
+        .collect();
+    let undone = events.iter().filter(|(seq, _)| !done.contains(seq));
+    let undone: Vec<_> = undone.map(|(seq, event)| (*seq, event.payload.clone())).collect();
+    if undone.len() != 1 || undone != letters {
+        return Err(format!("unprocessed are {undone:?}, and dead {letters:?}").into());
     }
-    let done: BTreeSet<u64> = deliveries.iter().filter(|d| d.is_done).map(|d| d.seq).collect();
-    match events
-        .keys()
-        .find(|seq| !done.contains(seq) && !dead.contains(seq))
-    {
-        Some(seq) => Err(format!("{seq} is neither processed nor a dead letter").into()),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     if LANGUAGES.iter().any(|language| worker(language).is_none()) {
-        return Ok("left out: it takes Go and Python".into());
+        return Ok("left out: it takes Go, Python and Node.js".into());
     }
     cluster.start_all().await?;
     let js = cluster.jetstream().await?;
@@ -242,6 +266,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
         check_order(&events, &read_deliveries(&workers.output)?)?;
     }
     eventually("all messages are settled", RECOVERY_TIMEOUT, || async {
+        workers.supervise()?;
         let info = call(&js, CONSUMER_INFO, &json!({})).await?;
         let is_settled = info["ack_floor"]["stream_seq"] == events.len();
         Ok((is_settled && info["num_pending"] == 0 && info["num_ack_pending"] == 0).then_some(()))
@@ -250,12 +275,17 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     let (deliveries, letters) = (read_deliveries(&workers.output)?, dead_letters(&js).await?);
     check_order(&events, &deliveries)?;
     check_outcomes(&events, &deliveries, &letters)?;
-    let shares = LANGUAGES.map(|language| deliveries.iter().filter(|d| d.language == language).count());
+    let shares = LANGUAGES.map(|language| {
+        deliveries
+            .iter()
+            .filter(|d| d.language == language && d.step == "begun")
+            .count()
+    });
     if shares.contains(&0) {
         return Err(format!("{LANGUAGES:?} got {shares:?} deliveries").into());
     }
-    let (messages, dead, [go, python]) = (events.len(), letters.len(), shares);
+    let (messages, [go, python, node]) = (events.len(), shares);
     Ok(format!(
-        "{messages} messages in order per key, {dead} dead letters once each; {go} deliveries to Go, {python} to Python"
+        "{messages} messages in order per key, and only the crashing one dead; Go ran {go}, Python {python}, JavaScript {node}"
     ))
 }

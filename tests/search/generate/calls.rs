@@ -49,6 +49,8 @@ const CALLS: &[Call] = &[
     call("CONSUMER.LIST.{S}", "ConsumerList", "{}", 1),
     call("CONSUMER.INFO.{S}.{c}", "", "", 2),
     call("CONSUMER.EXPLAIN.{S}.{c}", "", "", 2),
+    call("CONSUMER.UNBLOCK.{S}.{c}", "Unblock", r#"{"all":true}"#, 2),
+    call("STREAM.REDRIVE.{S}.{c}", "Redrive", r#"{"letter":{"stream":"S5","seq":1},"seq":1,"subject":"{s}.a.1"}"#, 5),
     call("CONSUMER.DELETE.{S}.{c}", "", "", 1),
     call("CONSUMER.PAUSE.{S}.{c}", "Pause", "{}", 3),
     call("CONSUMER.UNPIN.{S}.c3", "Unpin", r#"{"group":"g"}"#, 1),
@@ -85,7 +87,8 @@ impl Generator {
             };
             self.set_up_consumer();
         }
-        let mut body = serde_json::from_str(call.body).unwrap_or_default();
+        let mut body =
+            serde_json::from_str(&call.body.replace("{s}", &self.values.expand("{s}"))).unwrap_or_default();
         self.values.vary(&mut body, call.root);
         (call, self.request(call.subject, &body))
     }

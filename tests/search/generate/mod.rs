@@ -145,6 +145,9 @@ impl Generator {
                 "natterjack.order_by": values.pick(&["subject", "tokens:2", "header:Key"]),
                 "natterjack.dead_letter": "s5.dead.0",
                 "natterjack.max_delayed": "5",
+                "natterjack.on_dead_letter": values.pick(&["block", "continue"]),
+                "natterjack.on_disconnect": values.pick(&["redeliver", "wait"]),
+                "natterjack.dead_letter_expired": values.pick(&["true", "false"]),
             }}),
             2 => json!({
                 "deliver_subject": values.expand("out.{S}.{c}"),

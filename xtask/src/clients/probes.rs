@@ -26,18 +26,19 @@ pub(crate) fn prepare(workspace: &Workspace, driver: &mut Command, all: bool) ->
         venv.clone()
             .map(|venv| format!("{}/bin/python\n{}", venv.display(), script.display()))
     };
+    let node = install_node(workspace, "node")?;
+    let node = |name: &str| {
+        node.clone()
+            .map(|folder| format!("node\n{}/{name}.mjs", folder.display()))
+    };
     let mut probes = vec![
         ("GO", go(PROBE)?),
         ("GO_WORKER", go(WORKER)?),
         ("PYTHON_WORKER", python(WORKER)),
+        ("NODE_WORKER", node(WORKER)),
     ];
     if all {
-        probes.push(("PYTHON", python(PROBE)));
-        let node = install_node(workspace, "node")?;
-        probes.push((
-            "NODE",
-            node.map(|folder| format!("node\n{}/{PROBE}.mjs", folder.display())),
-        ));
+        probes.extend([("PYTHON", python(PROBE)), ("NODE", node(PROBE))]);
     }
     for (language, line) in probes {
         match line {

@@ -1,4 +1,4 @@
-// Workers that use nats.go as any application does. tests/cluster/scenarios/ordering.rs describes their input and output.
+// A worker that uses nats.go as any application does. tests/cluster/scenarios/ordering.rs describes its input and output.
 package main
 
 import (
@@ -14,11 +14,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-const (
-	workers    = 2
-	retryDelay = 50 * time.Millisecond
-)
-
 func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
@@ -26,40 +21,29 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func handle(message jetstream.Msg) error {
+// handle ignores errors: a message whose answer is lost comes again.
+func handle(message jetstream.Msg) {
 	metadata := must(message.Metadata())
-	fate, _, _ := strings.Cut(string(message.Data()), " ")
-	report := func(outcome string) { fmt.Printf("go %d %s\n", metadata.Sequence.Stream, outcome) }
-	switch {
-	case fate == "term":
+	report := func(step string) { fmt.Printf("go %d %s\n", metadata.Sequence.Stream, step) }
+	report("begun")
+	switch fate, _, _ := strings.Cut(string(message.Data()), " "); {
+	case fate == "crash":
 		report("failed")
-		return message.Term()
-	case fate == "fail" || fate == "retry" && metadata.NumDelivered == 1:
+		os.Exit(1)
+	case fate == "retry" && metadata.NumDelivered == 1:
 		report("failed")
-		return message.NakWithDelay(retryDelay)
-	default:
-		report("done")
-		return message.Ack()
+		_ = message.Nak()
+		return
+	case fate == "slow":
+		time.Sleep(200 * time.Millisecond)
 	}
-}
-
-func work(consumer jetstream.Consumer) {
-	for {
-		message, err := consumer.Next(jetstream.FetchMaxWait(time.Second))
-		if err == nil {
-			err = handle(message)
-		}
-		if err != nil {
-			// A pull fails at once while the consumer has no leader.
-			time.Sleep(retryDelay)
-		}
-	}
+	report("done")
+	_ = message.Ack()
 }
 
 func main() {
 	js := must(jetstream.New(must(nats.Connect(os.Args[1]))))
-	for n := 0; n < workers; n++ {
-		go work(must(js.Consumer(context.Background(), "EVENTS", "workers")))
-	}
+	consumer := must(js.Consumer(context.Background(), "EVENTS", "workers"))
+	must(consumer.Consume(handle))
 	must(io.Copy(io.Discard, os.Stdin))
 }

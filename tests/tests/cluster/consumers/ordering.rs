@@ -131,3 +131,82 @@ fn a_restored_consumer_gets_the_policies() -> Outcome {
         .await
     })
 }
+
+/// Pulls one message of consumer `c`, and returns its payload and ack subject.
+async fn next(client: &Client) -> Outcome<(String, String)> {
+    eventually("a delivery", LIMIT, || async {
+        let pull = r#"{"batch":1,"expires":400000000}"#;
+        let message = client
+            .request("$JS.API.CONSUMER.MSG.NEXT.S.c", pull.into())
+            .await
+            .ok();
+        Ok(message.and_then(|m| {
+            Some((
+                String::from_utf8_lossy(&m.payload).into_owned(),
+                m.reply?.to_string(),
+            ))
+        }))
+    })
+    .await
+}
+
+#[test]
+fn closes_redrives_and_blocks_reach_the_consumer_from_every_server() -> Outcome {
+    run_within(3 * LIMIT, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let mut servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        for (name, subject) in [("S", "s.*"), ("D", "dead")] {
+            let config = json!({"name": name, "subjects": [subject], "num_replicas": 3}).to_string();
+            patient::api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
+        }
+        let metadata = json!({
+            "natterjack.order_by": "subject", "natterjack.dead_letter": "dead",
+            "natterjack.on_dead_letter": "block", "natterjack.on_disconnect": "redeliver",
+        });
+        let config = json!({"durable_name": "c", "ack_policy": "explicit", "ack_wait": 3_600_000_000_000_u64, "metadata": metadata});
+        let request = json!({"stream_name": "S", "config": config}).to_string();
+        patient::api(&client, "CONSUMER.CREATE.S.c", &request).await?;
+        patient::fill(&async_nats::jetstream::new(client.clone()), "s.a", 1..=2).await?;
+        // Only the close of each connection can free the message for the next one.
+        for server in &servers {
+            let worker = server.client().await?;
+            assert_eq!(next(&worker).await?.0, "1");
+            worker.drain().await?;
+        }
+        client.request(next(&client).await?.1, "+TERM".into()).await?;
+        let letter = eventually("the dead letter", LIMIT, || async {
+            let found = patient::api(&client, "STREAM.MSG.GET.D", r#"{"seq":1}"#).await?;
+            Ok(found.get("message").cloned())
+        })
+        .await?;
+        let location = json!({"stream": "D", "seq": 1, "time": letter["time"]});
+        let redrive =
+            json!({"letter": location, "seq": 1, "subject": "s.a", "body": letter["data"]}).to_string();
+        for server in &servers {
+            let answer = patient::api(&server.client().await?, "STREAM.REDRIVE.S.c", &redrive).await?;
+            assert!(
+                answer["state"] == "queued" || answer["state"] == "waiting",
+                "{answer}"
+            );
+        }
+        let info = patient::api(&client, "CONSUMER.INFO.S.c", "").await?;
+        let leader = (0..3)
+            .find(|n| info["cluster"]["leader"] == format!("n{}", n + 1))
+            .ok_or("no leader")?;
+        servers[leader].kill().await?;
+        let client = servers[(leader + 1) % 3].client().await?;
+        for expected in ["1", "2"] {
+            let (payload, reply) = next(&client).await?;
+            assert_eq!(payload, expected);
+            client.request(reply, "+ACK".into()).await?;
+        }
+        eventually("the dead letter is deleted", LIMIT, || async {
+            let info = patient::api(&client, "STREAM.INFO.D", "").await?;
+            Ok((info["state"]["messages"] == 0).then_some(()))
+        })
+        .await
+    })
+}

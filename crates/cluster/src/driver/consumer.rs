@@ -274,11 +274,13 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         }
         let (key, member, log) = (self.key, Arc::clone(self.raft.member()), self.raft.log());
         let summary = group.consumer_group(key.consumer).map(|group| group.at.index);
+        // The leader that asked for a later summary may be gone, and an election must not start from before this one.
+        let is_behind = summary > self.applied.map(|at| at.index);
         if !member.has_failed()
             && !member.must_restart()
             && member
                 .needs_snapshot()
-                .is_none_or(|needed| summary < Some(needed.at))
+                .is_none_or(|needed| summary < Some(needed.at) && !is_behind)
         {
             if save_if_due(&member, log, || group.group_state(key)) {
                 self.due_at = now.mono_ns + RETRY_DELAY_NS;

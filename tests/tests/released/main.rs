@@ -341,6 +341,17 @@ mod jetstream {
     }
 }
 
+/// What has moved to `natterjack-formats`, where `cargo xtask semver` cannot follow it.
+#[expect(unused_imports, reason = "the paths only have to exist")]
+mod moved {
+    use natterjack_jetstream::filestore::{
+        BadBlock, Block, BlockWriter, Checksums, ConsumerMeta, ConsumerState, Delivery, FileKey, Found,
+        Index, IndexedBlock, Keys, Layout, Message, Record, Records, Removed, Sequences, SourcesState,
+        StreamMeta, Sums, Walk,
+    };
+    use natterjack_jetstream::source::Position;
+}
+
 /// Stream archives.
 mod archive {
     use natterjack_jetstream::archive::{BadArchive, CONSUMERS, Entry, Packer, STATE, Unpacker};

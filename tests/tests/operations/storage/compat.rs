@@ -294,6 +294,23 @@ async fn stored_skipped_messages_and_dead_letters_hold() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn stored_blocks_redrives_and_superseded_deliveries_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("882a5d89/workers.tar.xz")).await?;
+    let info = api(&server.client().await?, "CONSUMER.EXPLAIN.S.C", "").await?;
+    let counts = [
+        &info["ordering"]["blocked"],
+        &info["dead_letters"]["redriven"],
+        &info["workers"]["superseded"],
+    ];
+    assert_eq!(counts, [2, 2, 2], "{info}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn a_store_that_requests_have_poisoned_opens_whole() -> Outcome {
     if is_original().await? {
         return Ok(());

@@ -298,7 +298,14 @@ fn wreck(checkpointed: bool, coding: Coding) {
 
 #[test]
 fn a_segment_mends_a_corrupt_entry_of_the_journal() {
-    let disk = make(false, Coding::Plain);
+    let disk = SimDisk::default();
+    let store = open(&disk, Coding::Plain);
+    let (group, mut log) = store.create_stream(STREAM, &stream_options()).unwrap();
+    append(&group, log.as_mut(), 12);
+    append(&group, log.as_mut(), 30);
+    log.upkeep(1 << 40);
+    store.flush();
+    store.shutdown();
     let (whole, _) = read(&disk.crash(disk.operations(), Crash::Keep), Coding::Plain);
     let damaged = disk.crash(disk.operations(), Crash::Keep);
     let mut copies = 0;

@@ -41,8 +41,8 @@ struct Lane {
     pending: u32,
     /// Settled messages whose commit is outstanding.
     settled: u32,
-    /// Dead letters that block the key for all but redriven messages.
-    blocks: u32,
+    /// Whether its [`Backlog`] has blocks.
+    is_blocked: bool,
     /// Whether its [`Backlog`] is not empty.
     has_backlog: bool,
 }
@@ -56,45 +56,41 @@ impl Lane {
 /// The skipped messages of a lane.
 #[derive(Debug, Default)]
 struct Backlog {
+    /// In stream order.
     queue: VecDeque<u64>,
-    /// How many at the front of `queue` are redriven. The others ascend.
-    redriven: usize,
     tail: Option<u64>,
+    /// The sequences whose dead letters keep later messages waiting.
+    blocks: BTreeSet<u64>,
+}
+
+/// Sorts a redriven message before the message that has its original's sequence.
+const fn rank(number: u64) -> (u64, bool) {
+    (number & !REDRIVEN_MIN, number < REDRIVEN_MIN)
 }
 
 impl Backlog {
     /// The message that may be delivered.
     fn ready(&self, lane: Lane) -> Option<u64> {
-        let is_free = !lane.is_locked() && (lane.blocks == 0 || self.redriven > 0);
-        self.queue.front().copied().filter(|_| is_free)
+        let first = *self.queue.front()?;
+        let is_blocked = self.blocks.first().is_some_and(|block| *block < rank(first).0);
+        (!lane.is_locked() && !is_blocked && !self.needs_refill()).then_some(first)
     }
 
     fn position(&self, seq: u64) -> Option<usize> {
-        let redriven = self
-            .queue
-            .iter()
-            .take(self.redriven)
-            .position(|other| *other == seq);
-        redriven.or_else(|| Some(self.place_of(seq)).filter(|at| self.queue.get(*at) == Some(&seq)))
+        Some(self.place_of(seq)).filter(|at| self.queue.get(*at) == Some(&seq))
     }
 
-    /// Where `seq` belongs among the messages that are not redriven.
     fn place_of(&self, seq: u64) -> usize {
-        // Redriven messages have higher numbers than all others.
-        let is_redriven = |other: u64| self.redriven > 0 && other >= REDRIVEN_MIN;
-        self.queue
-            .partition_point(|other| is_redriven(*other) || *other < seq)
+        self.queue.partition_point(|other| rank(*other) < rank(seq))
     }
 
-    fn remove(&mut self, position: usize) {
-        self.queue.remove(position);
-        self.redriven = self
-            .redriven
-            .saturating_sub(usize::from(position < self.redriven));
-    }
-
+    /// Whether the tail may have the lane's next message.
     fn needs_refill(&self) -> bool {
-        self.queue.is_empty() && self.tail.is_some()
+        self.tail.is_some_and(|from| {
+            self.queue
+                .front()
+                .is_none_or(|first| *first >= REDRIVEN_MIN && from < rank(*first).0)
+        })
     }
 }
 
@@ -127,8 +123,8 @@ fn widen(hash: u32) -> u64 {
 pub enum Lock {
     /// A worker holds a superseded delivery.
     Hold,
-    /// A dead letter blocks it.
-    Block,
+    /// The dead letter of this sequence blocks its later messages.
+    Block(u64),
 }
 
 /// What to do with the message at the cursor.
@@ -160,8 +156,7 @@ pub struct Lanes {
     ready: BTreeSet<u64>,
     /// Locks whose key is unknown, or is of another `order_by`. They may belong to any key.
     strays: usize,
-    /// Whether a redriven message has been added.
-    has_redriven: bool,
+
     /// Lanes with a settled message, each after the barrier that commits it.
     settled: VecDeque<(u64, usize)>,
     refills: Vec<usize>,
@@ -262,6 +257,7 @@ impl Lanes {
             .apply(*lane, backlog.tail.is_some(), usize::wrapping_sub);
         change(lane, backlog);
         lane.has_backlog = !backlog.queue.is_empty() || backlog.tail.is_some();
+        lane.is_blocked = !backlog.blocks.is_empty();
         self.counts
             .apply(*lane, backlog.tail.is_some(), usize::wrapping_add);
         if was_ready != backlog.ready(*lane) {
@@ -295,7 +291,7 @@ impl Lanes {
         let lane = self.lanes[at];
         if !lane.is_locked()
             && !lane.has_backlog
-            && lane.blocks == 0
+            && !lane.is_blocked
             && let Ok(entry) = self
                 .by_key
                 .find_entry(widen(lane.hash), |other| *other as usize == at)
@@ -322,9 +318,7 @@ impl Lanes {
         }
         self.update(at, |lane, backlog| {
             lane.pending = lane.pending.saturating_add(1);
-            if backlog.queue.front() == Some(&seq) {
-                backlog.remove(0);
-            }
+            backlog.queue.pop_front_if(|first| *first == seq);
         });
     }
 
@@ -339,26 +333,6 @@ impl Lanes {
             if is_new {
                 backlog.queue.insert(backlog.place_of(seq), seq);
             }
-        });
-    }
-
-    /// Adds a redriven message to its lane, before all that are not.
-    pub fn enqueue_redriven(&mut self, message: &Message) {
-        let seq = message.seq().0;
-        self.has_redriven = true;
-        let Some(at) = self.open(message.subject(), message.headers()) else {
-            self.ready.insert(seq);
-            return;
-        };
-        self.by_seq.insert(seq, at);
-        self.update(at, |_, backlog| {
-            let earlier = backlog
-                .queue
-                .iter()
-                .take(backlog.redriven)
-                .filter(|other| **other < seq);
-            backlog.queue.insert(earlier.count(), seq);
-            backlog.redriven = backlog.redriven.saturating_add(1);
         });
     }
 
@@ -378,7 +352,7 @@ impl Lanes {
             && let Some(position) = self.backlogs[at].position(seq)
         {
             return self.update(at, |_, backlog| {
-                backlog.remove(position);
+                backlog.queue.remove(position);
             });
         }
         self.settled.push_back((barrier, at));
@@ -415,17 +389,17 @@ impl Lanes {
         Some(&self.keys[*self.by_seq.get(&seq)?])
     }
 
-    /// The oldest skipped message that may be delivered.
+    /// The oldest skipped message that may be delivered, and is not redriven.
     #[must_use]
     pub fn first_ready(&self) -> Option<u64> {
-        self.ready.first().copied()
+        self.ready.first().copied().filter(|seq| *seq < REDRIVEN_MIN)
     }
 
     /// The oldest redriven message that may be delivered.
     #[must_use]
     pub fn first_redriven(&self) -> Option<u64> {
-        self.has_redriven
-            .then(|| self.ready.range(REDRIVEN_MIN..).next().copied())?
+        self.ready.last().filter(|last| **last >= REDRIVEN_MIN)?;
+        self.ready.range(REDRIVEN_MIN..).next().copied()
     }
 
     /// Start and pattern of a tail whose lane has no other skipped message.

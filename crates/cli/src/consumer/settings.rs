@@ -5,7 +5,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{
     ConsumerSettings, ConsumerStatus, DEAD_LETTER, MAX_DELAYED, ORDER_BY, PREFIX,
 };
-use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_DISCONNECT, POLICY_PREFIX};
+use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_DISCONNECT};
 use serde_json::{Map, Value};
 
 use crate::input::args::Args;
@@ -50,10 +50,9 @@ pub(super) fn apply(config: &mut Value, mut before: Map<String, Value>, args: &A
             bail!("--{flag} and --no-{flag} exclude each other");
         }
         let value = if is_off {
-            let has_policy = config["metadata"]
-                .get(key.replacen(PREFIX, POLICY_PREFIX, 1))
-                .is_some();
-            has_policy.then(|| OFF.into())
+            // With no setting of its own to remove, the consumer can only mean that of a policy.
+            let own = config["metadata"].get(key).or_else(|| before.get(key));
+            own.is_none_or(|own| own == OFF).then(|| OFF.into())
         } else if key == DEAD_LETTER_EXPIRED && args.given(flag) {
             Some(args.is_on(flag).to_string().into())
         } else if let Some(text) = args.text(flag) {

@@ -68,6 +68,10 @@ fn settings_are_set_kept_and_removed() {
     let copied = ok(&server, "con copy S C P --target third --no-max-delayed");
     assert_has(&copied, &["Max Delayed: 7 (from a policy)"]);
     assert_has(
+        &ok(&server, "con edit S P --no-max-delayed"),
+        &["Max Delayed: none"],
+    );
+    assert_has(
         &fails(&server, "con edit S C --order-by key"),
         &["--order-by: \"key\""],
     );
@@ -214,7 +218,7 @@ fn a_new_consumer_takes_large_dead_letters_of_the_one_that_it_replaces() {
 
 #[test]
 fn a_blocked_key_is_reported_and_skipped() {
-    let server = with_dead_letters("");
+    let server = with_dead_letters("--retention work");
     assert_has(
         &fails(&server, "con edit S C --on-dead-letter block"),
         &["requires natterjack.order_by"],

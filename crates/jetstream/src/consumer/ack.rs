@@ -182,7 +182,7 @@ impl Consumer {
                     self.sample_ack(now, self.sequences(ack), ack.delivered, sent, fx);
                 }
                 if self.state.is_redriven(sseq) && !self.state.is_dead(sseq) {
-                    self.unblock(self.state.original(sseq));
+                    self.unblock_redriven(sseq);
                 }
                 self.change(Change::Ack { sseq });
                 self.cancel_redelivery(sseq);

@@ -394,7 +394,6 @@ mod tests {
     #[test]
     fn errors_name_the_key() {
         let order = [
-            "",
             "Subject",
             "tokens:",
             "tokens:0",
@@ -404,7 +403,6 @@ mod tests {
             "header:a b",
         ];
         let subjects = [
-            "",
             "a.*",
             "a.>",
             "a..b",
@@ -419,6 +417,9 @@ mod tests {
             .chain(["0", "-1", "100001", "true"].map(|value| (MAX_DELAYED, value)))
             .chain([
                 ("natterjack.orderby", "subject"),
+                (ON_DEAD_LETTER, "stop"),
+                (ON_DISCONNECT, "true"),
+                (DEAD_LETTER_EXPIRED, "maybe"),
                 ("Natterjack.order_by", "subject"),
             ]);
         for (key, value) in cases {

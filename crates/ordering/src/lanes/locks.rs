@@ -30,6 +30,12 @@ impl Lanes {
         self.name(Some(&self.key[..]).filter(|_| has_key))
     }
 
+    /// Whether `name` was made under the current `order_by`.
+    #[must_use]
+    pub fn is_own(&self, name: &[u8]) -> bool {
+        self.prefix().is_some_and(|prefix| name.starts_with(&prefix))
+    }
+
     /// The key in `name`.
     #[must_use]
     pub fn key_in(name: &[u8]) -> &[u8] {
@@ -54,12 +60,10 @@ impl Lanes {
         (self.key, self.free_key) = (key.to_vec(), None);
         let hash = self.hash();
         if let Some(at) = self.find(hash).or_else(|| self.add_lane(hash)) {
-            self.update(at, |lane, _| {
-                let locks = match lock {
-                    Lock::Hold => &mut lane.pending,
-                    Lock::Block => &mut lane.blocks,
-                };
-                *locks = locks.saturating_add_signed(count.into());
+            self.update(at, |lane, backlog| match lock {
+                Lock::Hold => lane.pending = lane.pending.saturating_add_signed(count.into()),
+                Lock::Block(seq) if count > 0 => drop(backlog.blocks.insert(seq)),
+                Lock::Block(seq) => drop(backlog.blocks.remove(&seq)),
             });
         }
     }

@@ -136,10 +136,15 @@ fn a_restored_consumer_gets_the_policies() -> Outcome {
 async fn next(client: &Client) -> Outcome<(String, String)> {
     eventually("a delivery", LIMIT, || async {
         let pull = r#"{"batch":1,"expires":400000000}"#;
-        let message = client
-            .request("$JS.API.CONSUMER.MSG.NEXT.S.c", pull.into())
+        let inbox = client.new_inbox();
+        let mut messages = client.subscribe(inbox.clone()).await?;
+        client
+            .publish_with_reply("$JS.API.CONSUMER.MSG.NEXT.S.c", inbox, pull.into())
+            .await?;
+        let message = tokio::time::timeout(Duration::from_secs(5), messages.next())
             .await
-            .ok();
+            .ok()
+            .flatten();
         Ok(message.and_then(|m| {
             Some((
                 String::from_utf8_lossy(&m.payload).into_owned(),

@@ -74,6 +74,23 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         "other_consumers": [],
         "effects": effects,
     });
+    let summary = if is_dry_run {
+        "Nothing was changed because of --dry-run".to_owned()
+    } else {
+        summary(&tally, &consumer)
+    };
+    session.out.done(&result, format_args!("{summary}"))?;
+    if left > 0 && !is_dry_run {
+        let left = plural(left, "dead letter");
+        bail!(
+            "{left} could not be returned from stream {dead}{}",
+            tally.last_refusal
+        );
+    }
+    Ok(())
+}
+
+fn summary(tally: &Tally, consumer: &str) -> String {
     let mut summary = vec![format!(
         "Returned {} to consumer {consumer}",
         plural(tally.returned, "dead letter")
@@ -95,20 +112,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             .filter(|(count, _)| *count > 0)
             .map(|(count, text)| format!("{count} {text}")),
     );
-    if is_dry_run {
-        summary = vec!["Nothing was changed because of --dry-run".to_owned()];
-    }
-    session
-        .out
-        .done(&result, format_args!("{}", summary.join("; ")))?;
-    if left > 0 && !is_dry_run {
-        let left = plural(left, "dead letter");
-        bail!(
-            "{left} could not be returned from stream {dead}{}",
-            tally.last_refusal
-        );
-    }
-    Ok(())
+    summary.join("; ")
 }
 
 /// Reads the selected dead letters without changing anything.

@@ -81,24 +81,26 @@ impl Plan {
         if context.is_none() {
             location.stream.clone_from(&dead.config.name);
         }
-        let names = session
-            .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
-            .await?;
-        let others = names
-            .iter()
-            .filter_map(|other| other.as_str())
-            .filter(|other| *other != name);
+
         Ok(Self {
             filter: if dead.config.subject_transform.is_some() {
                 ">".to_owned()
             } else {
                 subject
             },
-            others: others.map(str::to_owned).collect(),
+            others: other_consumers(session, stream, name).await?,
             consumer,
             js,
             dead,
             location,
         })
     }
+}
+
+async fn other_consumers(session: &Session, stream: &str, name: &str) -> anyhow::Result<Vec<String>> {
+    let names = session
+        .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+        .await?;
+    let names = names.iter().filter_map(|other| other.as_str());
+    Ok(names.filter(|other| *other != name).map(str::to_owned).collect())
 }

@@ -59,7 +59,7 @@ pub(crate) enum Change<'a> {
         location_len: u64,
         bytes: &'a [u8],
     },
-    /// The message of the dead letter `id` is finished. Appears only in checkpoints.
+    /// The message of the dead letter `id`  is finished.
     Finished { id: u64 },
     /// An expired message has a dead letter, although it was not pending.
     Copied { sseq: u64 },

@@ -272,11 +272,13 @@ impl Consumer {
                 advice: "acknowledge or terminate the message of that key, or order by subject tokens",
             });
         }
-        (waiting > 0 && waiting >= self.num_pending && lanes.first_ready().is_none()).then_some(Reason {
-            name: "keys_locked",
-            text,
-            advice: "acknowledge or terminate the unacknowledged messages",
-        })
+        let is_only_blocked = ordering.keys_locked == 0 && ordering.blocked > 0;
+        (waiting > 0 && waiting >= self.num_pending && lanes.first_ready().is_none() && !is_only_blocked)
+            .then_some(Reason {
+                name: "keys_locked",
+                text,
+                advice: "acknowledge or terminate the unacknowledged messages",
+            })
     }
 
     /// The waiting workers hold as much as they may.

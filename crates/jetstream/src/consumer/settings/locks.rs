@@ -117,16 +117,26 @@ impl Consumer {
         let key = &Lanes::new(tracker.settings.order_by.clone(), std::iter::empty()).name_for(message);
         (!key.is_empty()).then_some(())?;
         self.change(Change::Block { sseq, key });
-        self.lanes()?.add_lock(Lock::Block, key, 1);
+        self.lanes()?.add_lock(Lock::Block(sseq), key, 1);
         Some(())
     }
 
+    /// Ends the block that the redriven message `number` was to lift. A stream of the same name may have had its sequence
+    /// for another key.
+    pub(crate) fn unblock_redriven(&mut self, number: u64) -> Option<()> {
+        let (sseq, message) = (self.state.original(number), &self.state.redriven(number)?.message);
+        let order = self.tracker.as_ref()?.settings.order_by.clone();
+        let mut keys = Lanes::new(order, std::iter::empty());
+        let name = self.state.extras().blocks.get(&sseq)?;
+        (!keys.is_own(name) || **name == keys.name_for(message)).then(|| self.unblock(sseq))
+    }
+
     /// Ends the block by the dead letter of `sseq`, if there is one.
-    pub(crate) fn unblock(&mut self, sseq: u64) {
+    fn unblock(&mut self, sseq: u64) {
         if let Some(key) = self.state.extras().blocks.get(&sseq).cloned() {
             self.lanes()
                 .into_iter()
-                .for_each(|lanes| lanes.add_lock(Lock::Block, &key, -1));
+                .for_each(|lanes| lanes.add_lock(Lock::Block(sseq), &key, -1));
             self.change(Change::Unblock { sseq });
             self.runnable = true;
         }

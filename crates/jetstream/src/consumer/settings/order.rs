@@ -87,8 +87,9 @@ impl Consumer {
         }
         for sseq in held.into_iter().flat_map(Held::skipped).copied() {
             match self.load(store, sseq) {
-                Ok(m) if self.state.is_redriven(sseq) => lanes.enqueue_redriven(&m),
-                Ok(m) if self.filters.matches(m.subject()) => lanes.enqueue(sseq, m.subject(), m.headers()),
+                Ok(m) if self.state.is_redriven(sseq) || self.filters.matches(m.subject()) => {
+                    lanes.enqueue(sseq, m.subject(), m.headers())
+                }
                 loaded => dropped.push((sseq, matches!(loaded, Err(LoadError::Lost)))),
             }
         }
@@ -106,8 +107,8 @@ impl Consumer {
             .for_each(|hold| lanes.add_lock(Lock::Hold, &hold.key, 1));
         extras
             .blocks
-            .values()
-            .for_each(|key| lanes.add_lock(Lock::Block, key, 1));
+            .iter()
+            .for_each(|(sseq, key)| lanes.add_lock(Lock::Block(*sseq), key, 1));
         self.tracker.as_mut()?.lanes = Some(lanes);
         for (sseq, is_lost) in dropped {
             self.on_skipped_removed(sseq, is_lost);
@@ -163,23 +164,35 @@ impl Consumer {
                 found => break found.and_then(ControlFlow::break_value),
             }
         };
+        // The cursor may have reached the end only now.
+        let found = found.or_else(|| self.next_redriven(store));
         self.lanes()?.is_starved = found.is_none();
         found
+    }
+
+    /// The oldest redriven message whose key is free. It waits for the cursor, since an original may have expired before the
+    /// earlier messages of its key were read.
+    fn next_redriven(&self, store: &dyn MsgStore) -> Option<Message> {
+        let lanes = self
+            .tracker
+            .as_ref()
+            .filter(|tracker| !tracker.is_suspended())?
+            .lanes
+            .as_ref()?;
+        let number = lanes.first_redriven()?;
+        let is_reached = self.scan_start() > self.state.original(number).min(store.state().last_seq.0);
+        let is_stopped = self.has_most_blocks() || lanes.has_strays();
+        self.load(store, number).ok().filter(|_| is_reached || is_stopped)
     }
 
     /// Finds a deliverable message, or gets past one that is not. Returns `None` if the consumer has to wait.
     fn step(&mut self, now: Now, store: &dyn MsgStore) -> Option<ControlFlow<Message>> {
         self.refill_lanes(now, store)?;
+        if let Some(redriven) = self.next_redriven(store) {
+            return Some(ControlFlow::Break(redriven));
+        }
         let is_full = self.has_most_blocks();
         let tracker = self.tracker.as_mut().filter(|tracker| !tracker.is_suspended())?;
-        if let Some(redriven) = tracker
-            .lanes
-            .as_ref()?
-            .first_redriven()
-            .and_then(|number| self.state.redriven(number))
-        {
-            return Some(ControlFlow::Break(redriven.message.clone()));
-        }
         (!is_full && !tracker.lanes.as_ref()?.has_strays()).then_some(())?;
         let (lanes, held) = (tracker.lanes.as_mut()?, self.state.held.as_deref());
         let stale = held

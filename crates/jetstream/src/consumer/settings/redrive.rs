@@ -81,14 +81,11 @@ impl Consumer {
         }
     }
 
-    /// Whether the original is still stored, and this consumer has yet to finish it.
-    fn expects_original(&self, request: &Redrive, store: &dyn MsgStore) -> bool {
-        let is_open = |original: Message| {
-            let (seq, subject) = (request.seq, original.subject());
-            let is_given_up = self.state.redelivered.contains_key(&seq) && !self.state.pending.contains(seq);
-            original.ts_ns() == request.time.0 && self.needs(seq, subject) && !is_given_up
-        };
-        store.load(Seq(request.seq)).is_ok_and(is_open)
+    /// Whether this consumer has yet to finish `original`.
+    fn expects(&self, original: &Message) -> bool {
+        let seq = original.seq().0;
+        let is_given_up = self.state.redelivered.contains_key(&seq) && !self.state.pending.contains(seq);
+        self.needs(seq, original.subject()) && !is_given_up
     }
 
     /// Adds the part in `request` to the earlier ones. Returns the whole body after the last.
@@ -126,8 +123,19 @@ impl Consumer {
             return Ok(redrive::UNKNOWN);
         }
         self.check_redrive(request, store)?;
-        if self.expects_original(request, store) {
+        // The complement of an id records that the consumer has expected the original.
+        let was_expected = extras.finished.contains(&!id);
+        let original = store
+            .load(Seq(request.seq))
+            .ok()
+            .filter(|original| original.ts_ns() == request.time.0);
+        if original.as_ref().is_some_and(|original| self.expects(original)) {
+            if !was_expected {
+                self.change(Change::Finished { id: !id });
+            }
             return Ok(redrive::ORIGINAL);
+        } else if was_expected && original.is_some() {
+            return Ok(redrive::DONE);
         } else if other.is_some()
             || extras.redriven.len() >= REDRIVEN_MAX
             || extras.redriven_bytes >= REDRIVEN_BYTES_MAX
@@ -165,7 +173,7 @@ impl Consumer {
         let message = self.load(store, number).map_err(|_| "the message is invalid")?;
         self.lanes()
             .into_iter()
-            .for_each(|lanes| lanes.enqueue_redriven(&message));
+            .for_each(|lanes| lanes.enqueue(number, message.subject(), message.headers()));
         self.add_waiting(1);
         (self.num_pending, self.runnable) = (self.num_pending.saturating_add(1), true);
         Ok(redrive::QUEUED)

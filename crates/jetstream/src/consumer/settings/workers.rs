@@ -159,7 +159,7 @@ impl Consumer {
         };
         let worker = request.worker;
         if reserved == Some(worker) && request.delivered > 0 {
-            // A worker that collects a batch starts on it only when its request ends.
+            // Otherwise a worker that collects a batch does not start on it.
             request.expires = request.expires.map(|_| now.mono_ns);
         }
         self.has_room(now, worker, end, is_alone, reserved)
@@ -182,13 +182,17 @@ impl Consumer {
         request: Option<usize>,
         is_alone: bool,
     ) -> Option<()> {
+        self.workers()?;
+        let collecting_ns = self.ack_wait_ns(1) / 2;
         let tracker = self.tracker.as_mut()?;
         let workers = tracker.workers.as_mut()?;
         let worker = match request.and_then(|at| self.waiting.get_mut(at)) {
             Some(request) => {
-                if is_alone {
-                    request.expires = request.expires.map(|_| now.mono_ns);
-                }
+                // A worker that collects a batch starts on it only when its request ends.
+                let end = now
+                    .mono_ns
+                    .saturating_add(if is_alone { 0 } else { collecting_ns });
+                request.expires = request.expires.map(|expires| expires.min(end));
                 request.worker
             }
             None => worker::id(self.config.deliver_subject.as_bytes()),
@@ -285,7 +289,12 @@ impl Consumer {
             .copied()
             .filter(|_| self.is_out(sseq))?;
         let recently = now.mono_ns.saturating_sub(self.ack_wait_ns(1) / 2);
-        let alive_since = if may_be_alive { recently } else { u64::MAX };
+        // Behind a deliver subject, another process may have taken the place of the one that got the message.
+        let alive_since = if may_be_alive && !self.is_push() {
+            recently
+        } else {
+            u64::MAX
+        };
         let failure = self
             .workers_mut()?
             .fail(pending.worker, pending.last_cseq, alive_since)?;

@@ -173,3 +173,46 @@ fn wider_filters_leave_no_hole_in_a_key() {
         assert_eq!(held[0].0, expected);
     }
 }
+
+#[test]
+fn a_request_that_collects_a_batch_ends_within_the_ack_wait() {
+    let mut world = World::new(|_| {});
+    world.publish_keys(3);
+    let id = ordered(&mut world);
+    assert_eq!(world.pull(id, r#"{"batch":100,"expires":30000000000}"#).len(), 3);
+    world.advance(16 * SECOND);
+    assert!(world.status("in").unwrap().contains("408"));
+}
+
+#[test]
+fn a_push_worker_that_restarts_costs_no_other_message() {
+    let mut world = World::new(|_| {});
+    world.publish_keys(200);
+    let id = world.consumer("c", |config| {
+        set(config, DEAD_LETTER, "dead");
+        (config.deliver_subject, config.max_deliver) = ("out".into(), 3);
+    });
+    let (mut processed, mut buffer, mut down_until) = (0, std::collections::VecDeque::new(), 0);
+    for second in 0..2000 {
+        world
+            .group
+            .consumers()
+            .on_interest(id, world.now, second >= down_until);
+        world.advance(SECOND);
+        buffer.extend(world.take_with_replies());
+        match buffer.pop_front() {
+            Some((payload, _)) if payload == "4" => {
+                (down_until, buffer) = (second + 15, std::collections::VecDeque::new());
+            }
+            Some((_, reply)) => {
+                world.ack(id, &reply, "+ACK");
+                processed += 1;
+            }
+            None => {}
+        }
+    }
+    assert!(
+        world.fx.dead_letters.iter().all(|(_, seq, _)| *seq == 4) && processed >= 199,
+        "{processed}"
+    );
+}

@@ -158,10 +158,21 @@ async fn is_changing<N: Node>(node: &N, assigned: &Assigned) -> bool {
     voters.is_some_and(|voters| voters != assigned.members)
 }
 
+/// Whether a stream waits for the offline server that had its only copy: its new servers are online, and none leads.
+pub(crate) async fn is_stranded<N: Node>(node: &N, assigned: &Assigned) -> bool {
+    let group = assigned.group;
+    let origin = node
+        .meta()
+        .read(|registry| Some(Vec::from_iter(registry.origin(group)?.members.iter().copied())));
+    matches!(origin.as_deref(), Some([sole]) if !node.is_online(*sole))
+        && assigned.members.iter().all(|id| node.is_online(*id))
+        && ask_leader(node, assigned, &rpc::Voters { group }).await.is_none()
+}
+
 /// Cancels a move or a change of replicas: the stream returns to its previous servers. Returns the entry's index.
 pub async fn cancel<N: Node>(node: &N, assigned: &Assigned) -> Result<u64, ApiError> {
     let none = errors::STREAM_RECONFIGURE_NOT_IN_PROGRESS;
-    if !is_changing(node, assigned).await {
+    if !is_changing(node, assigned).await && !is_stranded(node, assigned).await {
         return Err(none);
     }
     let _no_repairs = node.meta().assigning.read().await;

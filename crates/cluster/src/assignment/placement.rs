@@ -140,7 +140,8 @@ async fn choose_in<N: Node>(
     };
     let loads = node.meta().read(Registry::loads);
     let members = node.meta().status().members;
-    let peers = node.peers().into_iter();
+    let leaving = crate::membership::leaving(node).filter(|id| !keep.contains(id));
+    let peers = node.peers().into_iter().filter(|peer| Some(peer.id) != leaving);
     let known = peers.filter(|peer| !excluded.contains(&peer.id) && members.all().contains(&peer.id));
     let candidates: Vec<Candidate> = known
         .map(|peer| Candidate {

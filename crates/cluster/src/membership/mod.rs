@@ -6,6 +6,7 @@ pub mod identity;
 pub mod quorum;
 mod removal;
 
+pub(crate) use removal::leaving;
 pub use removal::{moving_off, remove_server};
 
 use std::collections::{BTreeMap, BTreeSet};

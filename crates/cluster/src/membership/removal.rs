@@ -25,10 +25,13 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// leadership, and 10075 if a stream cannot move. The server is then still a member.
 pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
     let meta = node.meta();
-    if node.is_online(server) {
-        let turn = Turn::take(node, server)?;
+    let turn = node
+        .is_online(server)
+        .then(|| Turn::take(node, server))
+        .transpose()?;
+    if let Some(turn) = &turn {
         moves::evacuate(node, server).await?;
-        await_moves(&turn, server).await?;
+        await_moves(turn, server).await?;
     } else {
         check_no_move(node, server).await?;
     }
@@ -56,18 +59,7 @@ pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), Ap
 /// was meant to keep the data.
 async fn check_no_move<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
     for assigned in moving_off(node, server) {
-        let is_reachable = assigned.members.iter().all(|id| node.is_online(*id));
-        if is_reachable
-            && ask_leader(
-                node,
-                &assigned,
-                &rpc::Voters {
-                    group: assigned.group,
-                },
-            )
-            .await
-            .is_none()
-        {
+        if moves::is_stranded(node, &assigned).await {
             return Err(cannot_move(
                 &assigned,
                 "the server has stopped. Start it, or cancel the move to give up the messages",
@@ -103,6 +95,11 @@ fn cannot_move(assigned: &Assigned, why: &str) -> ApiError {
         description: text.into(),
         ..errors::PEER_REMAP
     }
+}
+
+/// The running server that is being removed, and so gets no new replicas.
+pub(crate) fn leaving(node: &impl Node) -> Option<ServerId> {
+    node.meta().membership.lock().leaving.0
 }
 
 /// The right to wait for a server's streams. Two servers that leave at once would move their streams to each other.

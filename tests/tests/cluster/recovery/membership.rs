@@ -306,28 +306,34 @@ fn evacuating_an_offline_peer_waits_for_its_copy_and_removing_it_does_not() -> O
 }
 
 #[test]
-fn a_repeated_removal_does_not_give_up_a_stream_that_was_moving() -> Outcome {
-    run_within(LIMIT, async {
-        let mut servers = cluster(3, ACCOUNTS).await?;
-        let source = create(&servers, 1).await?[0];
-        servers[source].kill().await?;
-        let (admin, peer) = (
-            operator(&servers[(source + 1) % 3]).await?,
-            json!({"peer": format!("n{}", source + 1)}),
-        );
-        succeed(&admin, "SERVER.EVACUATE", peer.clone()).await?;
-        eventually("the refusal for an offline server", SOON, || async {
-            let answer = patient::api(&admin, "SERVER.REMOVE", &peer.to_string()).await?;
-            assert!(answer["error"].is_object(), "{answer}");
-            Ok(answer["error"]
-                .to_string()
-                .contains("cancel the move")
-                .then_some(()))
+fn a_removal_gives_up_a_moving_stream_only_after_the_move_is_cancelled() -> Outcome {
+    [false, true].into_iter().try_for_each(|is_given_up| {
+        run_within(LIMIT, async {
+            let mut servers = cluster(3, ACCOUNTS).await?;
+            let source = create(&servers, 1).await?[0];
+            servers[source].kill().await?;
+            let (admin, peer) = (
+                operator(&servers[(source + 1) % 3]).await?,
+                json!({"peer": format!("n{}", source + 1)}),
+            );
+            succeed(&admin, "SERVER.EVACUATE", peer.clone()).await?;
+            eventually("the refusal for an offline server", SOON, || async {
+                let answer = patient::api(&admin, "SERVER.REMOVE", &peer.to_string()).await?;
+                assert!(answer["error"].is_object(), "{answer}");
+                Ok(answer["error"]
+                    .to_string()
+                    .contains("cancel the move")
+                    .then_some(()))
+            })
+            .await?;
+            if is_given_up {
+                succeed(&admin, "ACCOUNT.STREAM.CANCEL_MOVE.A.S", json!({})).await?;
+                return remove(&servers[(source + 1) % 3], source).await;
+            }
+            servers[source].restart().await?;
+            holders(&servers[source], 1).await?;
+            continues(&servers[source]).await
         })
-        .await?;
-        servers[source].restart().await?;
-        holders(&servers[source], 1).await?;
-        continues(&servers[source]).await
     })
 }
 

@@ -198,7 +198,7 @@ mod tests {
             ("{ order_by: key }", "order_by: \"key\" is not"),
             ("{ dead_letter: \"a.*\" }", "dead_letter: "),
             ("{ max_delayed: true }", "max_delayed: \"true\" is not"),
-            ("{ max_delayed: [1] }", "\"max_delayed\""),
+            ("{ max_delayed: { a: 1 } }", "\"max_delayed\""),
             ("{ stream: \">\", order_by: subject }", "\"stream\""),
             ("{ orderby: subject }", "unknown field \"orderby\""),
             ("{ stream: S }", "needs order_by"),

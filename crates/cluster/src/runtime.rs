@@ -12,7 +12,7 @@ use rand::RngExt as _;
 
 /// Interval between checks whether a write has finished.
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Polls after which a checkpoint is written again.
+/// Number of polls between two attempts to write a checkpoint.
 const SAVE_RETRY_POLLS: u32 = 100;
 /// A disk that takes longer than this for a write counts as failed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -80,7 +80,7 @@ impl Worker {
             .ok()
     }
 
-    /// Position of the slot that the worker should be handling.
+    /// Index of the delivery that the worker is assumed to be processing.
     fn current(&self) -> usize {
         match self.slots.front() {
             Some(first) if first.delivery > self.passed => 0,

@@ -343,7 +343,7 @@ impl World {
         self.0.clients.lock().remove(name);
     }
 
-    /// A client whose name is one token also receives the subjects below it.
+    /// Delivers `messages`. A client whose inbox is a single token also receives `<inbox>.>`.
     pub(crate) fn deliver(&self, from: ServerId, messages: Vec<ClientMessage>) {
         let clients = self.0.clients.lock();
         for message in messages {

@@ -274,7 +274,7 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         }
         let (key, member, log) = (self.key, Arc::clone(self.raft.member()), self.raft.log());
         let summary = group.consumer_group(key.consumer).map(|group| group.at.index);
-        // The leader that asked for a later summary may be gone, and an election must not start from before this one.
+        // Restart from any newer summary: the leader may be gone, and a candidate must have all summarized entries.
         let is_behind = summary > self.applied.map(|at| at.index);
         if !member.has_failed()
             && !member.must_restart()

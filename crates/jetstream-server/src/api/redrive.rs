@@ -15,7 +15,7 @@ use super::StreamApiRequest;
 use crate::stream::task::StreamContext;
 use crate::time;
 
-/// Longest wait for the commit, which ends before that of a forwarding server.
+/// Timeout for the commit. It is shorter than the timeout of a server that has forwarded the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Parses the subject of an API call. The calls of this file count as CONSUMER.INFO, since [`ApiCall`] is closed.

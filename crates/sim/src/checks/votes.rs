@@ -10,7 +10,7 @@ use super::CheckResult;
 /// A group and a server.
 type Member = (u64, ServerId);
 
-/// A vote, and which of its two servers still have their disks.
+/// A granted vote, and whether the voter and the candidate still have the disks that record it.
 #[derive(Debug)]
 struct Given {
     candidate: ServerId,

@@ -247,7 +247,7 @@ impl Checkpoint {
                 copies.newest = Some(found);
             }
         }
-        // A crash can leave a single copy. That the other is missing shows that the disk answers.
+        // A crash can leave only one copy. "Not found" for the other shows that the disk works, so a bad block is damage.
         files.require_readable(intact > 0 || files.found.len() == 1)?;
         Ok(copies)
     }

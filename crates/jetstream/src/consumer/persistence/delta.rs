@@ -59,13 +59,13 @@ pub(crate) enum Change<'a> {
         location_len: u64,
         bytes: &'a [u8],
     },
-    /// The message of the dead letter `id`  is finished.
+    /// The redriven message of the dead letter `id` is finished.
     Finished { id: u64 },
     /// An expired message has a dead letter, although it was not pending.
     Copied { sseq: u64 },
 }
 
-/// The opcodes of the changes that consumers make unasked, and that protocol level 6 has introduced.
+/// Opcodes of protocol level 6 that consumers write without any new setting, and that older servers cannot read.
 const OPTIONAL: std::ops::RangeInclusive<u8> = 18..=24;
 
 fn put(out: &mut Vec<u8>, mut n: u64) {

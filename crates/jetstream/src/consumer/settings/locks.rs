@@ -10,11 +10,11 @@ use crate::clock::Now;
 use crate::consumer::persistence::delta::Change;
 use crate::consumer::{Consumer, Consumers};
 
-/// Blocking dead letters at which a consumer delivers only redriven messages.
+/// Limit on blocking dead letters. At the limit, a consumer delivers only redriven messages.
 const BLOCKS_MAX: usize = 10_000;
 /// Blocked keys that the status lists.
 const BLOCKS_LISTED_MAX: usize = 100;
-/// Superseded deliveries from which the progress ack of an expired one adds no further.
+/// Limit on superseded deliveries. At the limit, a late progress ack no longer locks its key.
 const HOLDS_MAX: usize = 10_000;
 
 impl Consumer {
@@ -131,7 +131,7 @@ impl Consumer {
         (!keys.is_own(name) || **name == keys.name_for(message)).then(|| self.unblock(sseq))
     }
 
-    /// Ends the block by the dead letter of `sseq`, if there is one.
+    /// Unblocks the key that the dead letter of `sseq` blocks, if any.
     fn unblock(&mut self, sseq: u64) {
         if let Some(key) = self.state.extras().blocks.get(&sseq).cloned() {
             self.lanes()

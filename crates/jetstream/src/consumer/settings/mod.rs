@@ -56,7 +56,7 @@ impl Consumer {
         tracker.waiting
     }
 
-    /// Logs that this consumer does what `text` says.
+    /// Logs `text` after the name of this consumer.
     pub(crate) fn log(&self, level: Level, text: &str, fx: &mut dyn Effects) {
         let Names { account, stream, .. } = &*self.names;
         fx.log(

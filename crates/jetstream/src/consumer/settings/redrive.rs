@@ -16,7 +16,7 @@ use crate::consumer::persistence::delta::Change;
 use crate::consumer::persistence::extras::REDRIVEN_MAX;
 use crate::consumer::{Consumer, Consumers};
 
-/// Size of a consumer's redriven messages from which it takes no further one, bytes. Its checkpoints contain them.
+/// Limit on the total size of a consumer's redriven messages, bytes. Its checkpoints contain them.
 const REDRIVEN_BYTES_MAX: usize = 8 << 20;
 /// Largest redriven message, bytes.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;

@@ -67,7 +67,7 @@ impl Consumer {
         self.state.count(sseq).saturating_sub(self.state.excused(sseq))
     }
 
-    /// Whether delivery `count` of `sseq` needs a worker that holds nothing else, so that a crash can be laid on it. A
+    /// Whether delivery `count` of `sseq` needs a worker that holds nothing else, so that a crash is attributable to it. A
     /// message that a live worker has ignored is exempt: it would idle the next one for a whole ack wait.
     pub(crate) fn must_be_alone(&self, sseq: u64, count: u64) -> bool {
         let Some(tracker) = self.tracker.as_ref().filter(|tracker| tracker.workers.is_some()) else {

@@ -172,7 +172,7 @@ impl Model {
             stored.filter(is_undelivered).count() as u64,
             "num_pending"
         );
-        // A crash can lose a delivery that is committed already.
+        // A crash between the commit and the send leaves a message pending that no worker has received.
         let is_unsent = |seq: &&u64| !self.delivered.contains(seq) && !consumer.state.pending.contains(**seq);
         assert!(pending >= open.iter().filter(is_unsent).count() as u64);
     }

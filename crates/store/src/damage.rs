@@ -102,6 +102,10 @@ impl Damage {
         }
     }
 
+    pub(crate) fn has_unrepaired(&self) -> bool {
+        self.reports.lock().len() > self.repaired.load(Ordering::Relaxed)
+    }
+
     /// Returns the reports of unrepaired damage.
     pub(crate) fn reports(&self) -> Vec<String> {
         self.reports_from(self.repaired.load(Ordering::Relaxed))

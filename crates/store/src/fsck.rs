@@ -339,11 +339,7 @@ fn segment_from_entry(entry: &SegmentEntry) -> Segment {
     let mut segment = Segment::new(entry.id());
     segment.slots = usize::try_from(entry.slots).unwrap_or(0);
     segment.len = entry.len;
-    for (first, count) in &entry.deleted {
-        for slot in *first..first.saturating_add(*count) {
-            segment.deleted.insert(slot as usize);
-        }
-    }
+    segment.deleted = entry.deleted.clone();
     segment
 }
 

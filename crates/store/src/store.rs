@@ -21,6 +21,7 @@ use crate::identity::strays::Stray;
 use crate::ids::{GroupId, GroupSet, LogIndex};
 use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::{Journal, Settings, SyncMode, recover};
+use crate::log::Pace;
 use crate::log::{Opened, Replay, Storage, StreamFiles, StreamLog, StreamOptions};
 use crate::member;
 use crate::member::replicas::Members;
@@ -50,6 +51,7 @@ pub(crate) struct Context {
     pub(crate) queue_bytes_max: usize,
     /// Memory used by replicas' logs.
     pub(crate) logs: member::EntryMemory,
+    pub(crate) verify_pace: Mutex<Pace>,
     /// When the store began to close.
     closing: OnceLock<Instant>,
 }
@@ -71,7 +73,7 @@ impl Context {
 pub enum UpkeepRequest {
     /// All streams, because the disk is full or they exceed their memory budget.
     All,
-    /// Groups that still need old journal files; usually none.
+    /// Groups that still need old journal files, in ascending order; usually none.
     Of(Vec<GroupId>),
 }
 
@@ -201,6 +203,7 @@ impl Store {
             lossy: has_lost,
             queue_bytes_max: options.queue_bytes_max,
             logs: member::EntryMemory::default(),
+            verify_pace: Mutex::default(),
             closing: OnceLock::new(),
         };
         let _first = context.pool.opener.set(opener);
@@ -463,7 +466,8 @@ impl Store {
     /// # Errors
     /// On an I/O error.
     pub fn retain(&self, known: &[GroupId]) -> io::Result<()> {
-        for (id, _) in self.recovered.lock().extract_if(|id, _| !known.contains(id)) {
+        let is_known: HashSet<_> = known.iter().collect();
+        for (id, _) in self.recovered.lock().extract_if(|id, _| !is_known.contains(id)) {
             self.context.journal.release(id, None);
         }
         for stray in self.strays(known)? {
@@ -490,8 +494,14 @@ impl Store {
     /// Waits until all appended entries are durable and background work has ended.
     pub fn flush(&self) {
         self.context.journal.flush();
-        self.context.worker.drain();
+        self.context.worker.drain_all();
         self.context.journal.flush();
+    }
+
+    /// Limits the background verification of stored messages to this many bytes per second, and to a quarter of that
+    /// while entries are being appended. 0, the default, is unlimited.
+    pub fn set_verify_rate(&self, bytes_per_second: u64) {
+        self.context.verify_pace.lock().rate = bytes_per_second.try_into().ok();
     }
 
     /// Returns the streams that should run their upkeep soon, regardless of their own schedule.

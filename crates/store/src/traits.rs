@@ -90,6 +90,11 @@ pub trait Removed {
     fn listens(&self) -> bool {
         true
     }
+
+    /// Whether removals among `seqs` must be reported. If not, the store may remove them without a call.
+    fn listens_to(&self, _seqs: std::ops::Range<Seq>) -> bool {
+        self.listens()
+    }
 }
 
 /// Ignores removed messages.
@@ -253,7 +258,7 @@ pub trait MsgStore: Send + Debug {
     /// Takes a snapshot of the stream at `applied`, with the owner's state. Later changes do not affect the
     /// [`Snapshot`], which any thread can read. Copies no message; the cost is proportional to the number of segments.
     fn snapshot(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot;
-    /// Whether every message was verified since the stream was opened, so that [`Self::lost`] has all damaged ones.
+    /// Whether every message was verified after its file last changed, so that [`Self::lost`] has all damaged ones.
     fn is_verified(&self) -> bool {
         true
     }

@@ -25,6 +25,18 @@ pub(crate) use vault::{AEAD_OVERHEAD, FILE_KEY_BYTES, FileKey, Sealer, Vault};
 /// First bytes of an encrypted small file.
 const ENCRYPTED_MAGIC: [u8; 8] = *b"NJSEAL01";
 
+/// The same for a later format of the content, so that earlier versions refuse it instead of taking it for damage.
+const LATER_ENCRYPTED_MAGIC: [u8; 8] = *b"NJSEAL02";
+
+/// First bytes of an encrypted file whose content has the format `magic`.
+fn encrypted_magic(magic: [u8; 8]) -> [u8; 8] {
+    if magic == crate::log::BITMAPS_MAGIC {
+        LATER_ENCRYPTED_MAGIC
+    } else {
+        ENCRYPTED_MAGIC
+    }
+}
+
 /// Cipher of new data. Data of either cipher can be read at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cipher {
@@ -115,7 +127,7 @@ pub(crate) fn encode_file(
     let (key, sealer) = vault.new_file_key(&purpose(magic, path))?;
     let mut out = key.to_bytes().to_vec();
     sealer.seal(&[], content, &mut out)?;
-    Ok(codec::wrap_envelope(ENCRYPTED_MAGIC, &out))
+    Ok(codec::wrap_envelope(encrypted_magic(magic), &out))
 }
 
 /// Returns the content of the small file at `path`, if it is intact and belongs at that path. An unencrypted file is
@@ -125,7 +137,7 @@ pub(crate) fn decode_file(vault: Option<&Vault>, magic: [u8; 8], path: &Path, fi
         return Some(file.slice_ref(content));
     }
     let (head, sealed) =
-        codec::open_envelope(ENCRYPTED_MAGIC, file)?.split_first_chunk::<FILE_KEY_BYTES>()?;
+        codec::open_envelope(encrypted_magic(magic), file)?.split_first_chunk::<FILE_KEY_BYTES>()?;
     let sealer = vault?.open(&FileKey::from_bytes(head)?, &purpose(magic, path))?;
     sealer.open(&[], sealed).map(Bytes::from)
 }
@@ -135,13 +147,13 @@ pub(crate) fn decode_file(vault: Option<&Vault>, magic: [u8; 8], path: &Path, fi
 /// # Errors
 /// If the file is intact but has a format that this build does not know.
 pub(crate) fn reject_unknown_format(magic: [u8; 8], path: &Path, file: &[u8]) -> io::Result<()> {
-    let unknown = codec::unknown_magic(&[magic, ENCRYPTED_MAGIC], file);
+    let unknown = codec::unknown_magic(&[magic, encrypted_magic(magic)], file);
     unknown.map_or(Ok(()), |found| Err(codec::unknown_format(path, found)))
 }
 
 /// Whether a small file is encrypted, by its first bytes.
 pub(crate) fn is_encrypted(file: &[u8]) -> bool {
-    file.starts_with(&ENCRYPTED_MAGIC)
+    file.starts_with(&ENCRYPTED_MAGIC) || file.starts_with(&LATER_ENCRYPTED_MAGIC)
 }
 
 #[cfg(test)]

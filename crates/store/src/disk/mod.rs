@@ -146,6 +146,16 @@ pub trait DiskFile: Send + Sync + Debug {
         Ok(false)
     }
 
+    /// When the file was last modified, in nanoseconds since the epoch, if that is known.
+    #[doc(hidden)]
+    fn modified_ns(&self) -> Option<i64> {
+        None
+    }
+
+    /// Sets that time, where that is possible.
+    #[doc(hidden)]
+    fn set_modified_ns(&self, _at_ns: i64) {}
+
     /// Whether long aligned slices are written in place, so that aligning them is worth some padding.
     #[doc(hidden)]
     fn prefers_zero_copy(&self) -> bool {

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -179,6 +180,22 @@ fn write_all(
 }
 
 impl DiskFile for OsFile {
+    fn modified_ns(&self) -> Option<i64> {
+        let modified = self.file.metadata().ok()?.modified().ok()?;
+        modified
+            .duration_since(UNIX_EPOCH)
+            .ok()?
+            .as_nanos()
+            .try_into()
+            .ok()
+    }
+
+    fn set_modified_ns(&self, at_ns: i64) {
+        let _best_effort = self
+            .file
+            .set_modified(UNIX_EPOCH + Duration::from_nanos(at_ns.try_into().unwrap_or(0)));
+    }
+
     fn prefers_zero_copy(&self) -> bool {
         super::direct::is_zero_copy_faster()
     }

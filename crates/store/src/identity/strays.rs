@@ -51,7 +51,7 @@ impl Store {
     /// # Errors
     /// On an I/O error.
     pub fn strays(&self, known: &[GroupId]) -> io::Result<Vec<Stray>> {
-        let mut found = Vec::new();
+        let (mut found, known) = (Vec::new(), BTreeSet::from_iter(known));
         for id in self.streams()? {
             if known.contains(&id) {
                 continue;

@@ -220,6 +220,9 @@ impl Writer {
             return;
         }
         let free = self.files.freeable(&self.released);
+        if free.is_empty() {
+            return;
+        }
         let lost = self.files.lost_lsn();
         let needs_copy =
             |(_, state): &(&GroupId, &HardState)| state.may_be_copied(lost) && free.contains(&state.file);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use natterjack_subject::Filter;
 
+use super::purge::oldest::{Amount, Selection};
 use super::{Storage, StreamLog};
 use crate::batch::{Committed, EntryBody};
 use crate::ids::Seq;
@@ -213,8 +214,12 @@ impl StreamLog {
             (None, _) => false,
         };
         self.limits = limits;
+        // This comes first, because histories are built by reading the messages.
+        let untrimmed = limits
+            .max_per_subject
+            .filter(|max| tightened && !self.trim_subjects(*max, removed));
         self.update_history_mode();
-        if let Some(max) = limits.max_per_subject.filter(|_| tightened) {
+        if let Some(max) = untrimmed {
             let mut over: Vec<(Vec<u8>, u64)> = Vec::new();
             self.each_subject(&Filter::all(), &mut |text, state| {
                 if state.count > max {
@@ -227,7 +232,32 @@ impl StreamLog {
             }
         }
         // Checkpoints do not store limits, so only the removals make the stream dirty.
-        self.enforce_limits(removed);
+        let excess = |used: u64, max: Option<u64>| max.map_or(0, |max| used.saturating_sub(max));
+        let amount = Amount {
+            messages: excess(self.state.msgs, limits.max_msgs),
+            bytes: excess(self.state.bytes, limits.max_bytes),
+        };
+        self.remove_front(self.last().next(), amount, removed);
+    }
+
+    /// Removes all but the `keep` newest messages of each subject. Returns `false` if damage has left some, which only
+    /// their subject's history can tell.
+    fn trim_subjects(&mut self, keep: u64, removed: &mut dyn Removed) -> bool {
+        let (mut excess, mut seqs) = (0_u64, Seq::LIMIT..self.last().next());
+        self.each_subject(&Filter::all(), &mut |_, state| {
+            if state.count > keep {
+                excess = excess.saturating_add(state.count.saturating_sub(keep));
+                seqs.start = seqs.start.min(state.first_bound);
+            }
+            std::ops::ControlFlow::Continue(())
+        });
+        let selection = Selection {
+            filter: natterjack_subject::FilterSet::all(),
+            seqs,
+            amount: Amount::messages(excess),
+            keep_per_subject: keep,
+        };
+        self.remove_oldest(&selection, removed) == excess
     }
 
     /// Removes the `count` oldest messages of `subject`.

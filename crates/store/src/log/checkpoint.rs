@@ -2,7 +2,7 @@
 //! index.
 //!
 //! 1. The owner assigns the whole tail to segments and captures the stream's state. One checkpoint runs at a time.
-//! 2. The worker, whose jobs run in order, has written those records by the time it starts the checkpoint, and fails it
+//! 2. The worker, which keeps a stream's order, has written those records by the time it starts the checkpoint, and fails it
 //!    if a write failed. For a replica it flushes the journal, so that the checkpoint is never ahead of the durable
 //!    log.
 //! 3. The worker syncs the segments that have no index, the subject runs and the folder. It then replaces the two
@@ -36,10 +36,14 @@ use crate::ids::{LogIndex, Seq};
 use crate::journal::Journal;
 use crate::log::Storage;
 use crate::segment::data::Data;
+use crate::segment::deleted::SlotSet;
 use crate::segment::{Segment, SegmentId, linked};
 use crate::store::Context;
+use crate::worker::Priority;
 
 const MAGIC: [u8; 8] = *b"NJCKPT01";
+/// The magic if the deleted slots of a segment are a bitmap.
+pub(crate) const BITMAPS_MAGIC: [u8; 8] = *b"NJCKPT02";
 /// The two copies.
 const NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 
@@ -55,7 +59,7 @@ pub(crate) struct SegmentEntry {
     pub(crate) len: u64,
     pub(crate) live_bytes: u64,
     pub(crate) sealed: bool,
-    pub(crate) deleted: Vec<(u32, u32)>,
+    pub(crate) deleted: SlotSet,
 }
 
 impl SegmentEntry {
@@ -112,6 +116,7 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     fn encode(&self, vault: Option<&Vault>, dir: &Path) -> io::Result<Vec<u8>> {
+        let has_bitmaps = self.segments.iter().any(|s| s.deleted.prefers_bitmap());
         let mut out = Encoder::default();
         out.u64(self.applied.0);
         out.bytes(&self.label);
@@ -129,11 +134,7 @@ impl Checkpoint {
             out.u64(s.len);
             out.u64(s.live_bytes);
             out.u8(u8::from(s.sealed));
-            out.len(s.deleted.len());
-            for (first, count) in &s.deleted {
-                out.u32(*first);
-                out.u32(*count);
-            }
+            s.deleted.encode(&mut out, has_bitmaps);
         }
         out.len(self.lost.len());
         for seq in &self.lost {
@@ -153,11 +154,22 @@ impl Checkpoint {
         if let Some(learnt) = &self.indexes {
             learnt.encode(&mut out);
         }
-        crypto::encode_file(vault, MAGIC, &dir.join(NAMES[0]), &out.0)
+        crypto::encode_file(
+            vault,
+            if has_bitmaps { BITMAPS_MAGIC } else { MAGIC },
+            &dir.join(NAMES[0]),
+            &out.0,
+        )
     }
 
     fn decode(vault: Option<&Vault>, path: &Path, file: &Bytes) -> Option<Self> {
-        let content = crypto::decode_file(vault, MAGIC, path, file)?;
+        let decode = |magic| {
+            Some((
+                crypto::decode_file(vault, magic, path, file)?,
+                magic == BITMAPS_MAGIC,
+            ))
+        };
+        let (content, has_bitmaps) = decode(MAGIC).or_else(|| decode(BITMAPS_MAGIC))?;
         let mut fields = Decoder(&content);
         let mut checkpoint = Self {
             applied: LogIndex(fields.u64()?),
@@ -171,19 +183,15 @@ impl Checkpoint {
             ..Self::default()
         };
         for _ in 0..fields.count()? {
-            let mut entry = SegmentEntry {
+            checkpoint.segments.push(SegmentEntry {
                 base: Seq(fields.u64()?),
                 generation: fields.u32()?,
                 slots: fields.u64()?,
                 len: fields.u64()?,
                 live_bytes: fields.u64()?,
                 sealed: fields.u8()? != 0,
-                deleted: Vec::new(),
-            };
-            for _ in 0..fields.count()? {
-                entry.deleted.push((fields.u32()?, fields.u32()?));
-            }
-            checkpoint.segments.push(entry);
+                deleted: SlotSet::decode(&mut fields, has_bitmaps)?,
+            });
         }
         for _ in 0..fields.count()? {
             checkpoint.lost.push(Seq(fields.u64()?));
@@ -237,7 +245,8 @@ impl Checkpoint {
             let path = dir.join(name);
             copies.unencrypted |= !crypto::is_encrypted(file);
             let Some(found) = Self::decode(vault, &original_dir.join(name), file) else {
-                crypto::reject_unknown_format(MAGIC, &path, file)?;
+                crypto::reject_unknown_format(MAGIC, &path, file)
+                    .or_else(|_| crypto::reject_unknown_format(BITMAPS_MAGIC, &path, file))?;
                 copies.damaged.push(path);
                 continue;
             };
@@ -270,9 +279,9 @@ impl StreamLog {
     /// Starts a checkpoint: assigns the tail to segments, then queues a job that syncs them and writes the checkpoint.
     pub(super) fn start_checkpoint(&mut self, applied: LogIndex, owner: &Bytes) {
         if self.jobs.checkpoint.is_some() {
-            return;
+            return self.expedite_checkpoint();
         }
-        self.dirty_since_ns = None;
+        (self.dirty_since_ns, self.jobs.garbage_bytes) = (None, 0);
         let changed = std::mem::take(&mut self.bytes_since_checkpoint);
         if self.storage == Storage::Memory {
             return;
@@ -314,34 +323,44 @@ impl StreamLog {
         let unsynced_parent =
             (self.checkpointed == LogIndex(0)).then(|| self.dir.parent().map(Path::to_owned));
         // The worker runs this after the segment writes that are already queued.
-        self.jobs.checkpoint = Some(self.worker.submit(move || -> io::Result<LogIndex> {
-            let journal = &context.journal;
-            check_can_checkpoint(&context, &unwritten, member.is_some())?;
-            for ([data, _], segment) in &open {
-                let file = disk.open_existing(data)?;
-                sync_segment(journal, file.as_ref(), segment)?;
-            }
-            if let Some((capture, ttl_pages)) = capture {
-                let saved = capture.finish(&|synced| poison_on_failure(journal, synced))?;
-                checkpoint.indexes = saved.map(|subjects| SavedIndexes { subjects, ttl_pages });
-            }
-            poison_on_failure(journal, disk.sync_dir(&dir))?;
-            if let Some(parent) = unsynced_parent.flatten() {
-                poison_on_failure(journal, disk.sync_dir(&parent))?;
-            }
-            checkpoint.write(disk.as_ref(), vault.as_deref(), &dir)?;
-            scrub_before_release(journal, group, applied, checkpoint.scrub);
-            match &member {
-                Some(log) => log.save(journal, applied),
-                None => journal.release(group, Some(applied)),
-            }
-            Ok(applied)
-        }));
+        self.jobs.checkpoint = Some(self.worker.submit_as(
+            self.jobs.checkpoint_priority,
+            move || -> io::Result<LogIndex> {
+                let journal = &context.journal;
+                check_can_checkpoint(&context, &unwritten, member.is_some())?;
+                for ([data, _], segment) in &open {
+                    let file = disk.open_existing(data)?;
+                    sync_segment(journal, file.as_ref(), segment)?;
+                }
+                if let Some((capture, ttl_pages)) = capture {
+                    let saved = capture.finish(&|synced| poison_on_failure(journal, synced))?;
+                    checkpoint.indexes = saved.map(|subjects| SavedIndexes { subjects, ttl_pages });
+                }
+                poison_on_failure(journal, disk.sync_dir(&dir))?;
+                if let Some(parent) = unsynced_parent.flatten() {
+                    poison_on_failure(journal, disk.sync_dir(&parent))?;
+                }
+                checkpoint.write(disk.as_ref(), vault.as_deref(), &dir)?;
+                scrub_before_release(journal, group, applied, checkpoint.scrub);
+                match &member {
+                    Some(log) => log.save(journal, applied),
+                    None => journal.release(group, Some(applied)),
+                }
+                Ok(applied)
+            },
+        ));
+    }
+
+    /// Makes a routine checkpoint urgent, because another one has to wait for it.
+    pub(super) fn expedite_checkpoint(&mut self) {
+        if std::mem::take(&mut self.jobs.checkpoint_priority) == Priority::Routine {
+            self.worker.expedite();
+        }
     }
 
     /// Handles the result of a checkpoint job.
     pub(super) fn finish_checkpoint(&mut self, outcome: io::Result<LogIndex>, now_ns: i64) {
-        self.jobs.checkpoint = None;
+        (self.jobs.checkpoint, self.jobs.checkpoint_priority) = (None, Priority::Urgent);
         match outcome {
             Ok(applied) => {
                 self.checkpointed = applied;
@@ -465,7 +484,7 @@ fn entry(segment: &Segment) -> SegmentEntry {
         len: segment.len,
         live_bytes: segment.live_bytes,
         sealed: segment.sealed,
-        deleted: segment.deleted.runs(),
+        deleted: segment.deleted.clone(),
     }
 }
 
@@ -489,7 +508,7 @@ mod tests {
                 len: 100,
                 live_bytes: 50,
                 sealed: true,
-                deleted: vec![(0, 2), (5, 1)],
+                deleted: [0, 1, 5].into_iter().collect(),
             }],
             lost: vec![Seq(6)],
             erase: vec![Erase {

@@ -25,7 +25,7 @@ use crate::segment::blocks::Blocks;
 use crate::segment::data::Data;
 use crate::segment::write::{self, Appended, NewRecords, Sealed, Target};
 use crate::segment::{Offsets, RECORDS_AT, Segment, SegmentId, data_name, index_name};
-use crate::worker::Outcome;
+use crate::worker::{Outcome, Priority};
 use layout::{SegmentLayout, lay_out};
 
 /// Delay before a failed write is retried, nanoseconds.
@@ -74,6 +74,8 @@ pub(super) struct Jobs {
     /// Sealed segments that still need an index.
     pub(super) unindexed: Vec<SegmentId>,
     pub(super) checkpoint: Option<Outcome<io::Result<LogIndex>>>,
+    /// Priority of the running checkpoint, or else of the next one.
+    pub(super) checkpoint_priority: Priority,
     /// Earliest time of the next checkpoint after a failed one, nanoseconds.
     pub(super) checkpoint_retry_ns: i64,
     /// Time before which a replica ignores the journal's requests for another checkpoint, nanoseconds.
@@ -81,6 +83,8 @@ pub(super) struct Jobs {
     /// Files to remove once the next checkpoint, which no longer refers to them, is durable.
     pub(super) garbage: Vec<PathBuf>,
     pub(super) garbage_at_checkpoint: usize,
+    /// Size of the segments that have become garbage since the last checkpoint began, bytes.
+    pub(super) garbage_bytes: u64,
     pub(super) reclaim: Reclaim,
     /// Whether messages were removed since the last checkpoint began.
     pub(super) removed: bool,
@@ -247,7 +251,6 @@ impl StreamLog {
     fn submit_drain(&self, job: &mut DrainJob) {
         let target = self.target(job.segment);
         let segment = self.segments.iter().find(|s| s.id() == job.segment);
-        let file = segment.and_then(|s| s.file.clone());
         let collected = segment.map(|s| Arc::clone(&s.collected)).unwrap_or_default();
         // A removal reads its message.
         let is_unread = self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint;
@@ -261,8 +264,9 @@ impl StreamLog {
         let cap = self.segment_bytes + DRAIN_BYTES;
         let (failed, unwritten) = (Arc::clone(&job.failed), Arc::clone(&self.jobs.unwritten));
         let blocks = job.blocks.clone();
-        job.outcome = Some(self.worker.submit(move || {
-            let appended = write::append(&target, file, blocks, &collected, &records, cap);
+        let priority = self.priority(self.undrained.bytes() >= DRAIN_SMALL_BYTES);
+        job.outcome = Some(self.worker.submit_as(priority, move || {
+            let appended = write::append(&target, blocks, &collected, &records, cap);
             match (
                 failed.swap(appended.is_err(), Ordering::Relaxed),
                 appended.is_err(),
@@ -330,6 +334,7 @@ impl StreamLog {
         }
         if self.storage == Storage::File {
             self.jobs.garbage.extend(segment.paths(&self.dir));
+            self.jobs.garbage_bytes += segment.len;
         }
         self.segments.remove(n);
         true
@@ -494,7 +499,6 @@ impl StreamLog {
     fn install(&mut self, job: &DrainJob, appended: Appended) {
         if let Some(segment) = self.segments.iter_mut().find(|s| s.id() == job.segment) {
             segment.data = appended.data;
-            segment.file = appended.file;
             if !appended.is_linked && segment.source.take().is_some() {
                 self.stop_linking();
             }
@@ -524,7 +528,6 @@ impl StreamLog {
                 (Ok(sealed), Some(segment)) => {
                     segment.index = Some(sealed.index);
                     segment.offsets = Offsets::Index;
-                    segment.file = None;
                 }
                 // Without an index, the segment is read with the offsets in memory.
                 (Err(error), _) => {

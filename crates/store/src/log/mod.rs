@@ -47,7 +47,7 @@ use crate::store::Context;
 use crate::subjects::{SubjectState, Subjects};
 use crate::traits::{Due, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep};
 use crate::worker::{Wake, Worker};
-pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
+pub(crate) use checkpoint::{BITMAPS_MAGIC, Checkpoint, Copies, SegmentEntry};
 use drain::layout;
 pub use expiry::is_far_ahead;
 pub(crate) use open::salvage::{OrphanSegments, scan_segment_file, segments_in};
@@ -55,6 +55,7 @@ pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
 use read::cache::ReadCache;
 use read::spans;
 pub use snapshot::Snapshot;
+pub(crate) use upkeep::pace::Pace;
 use upkeep::verify;
 
 /// Where a stream keeps its messages.
@@ -407,7 +408,7 @@ impl MsgStore for StreamLog {
     }
 
     fn is_verified(&self) -> bool {
-        self.verify.was_done()
+        !self.has_unverified()
     }
 
     fn verify_soon(&mut self, now_ns: i64) {
@@ -465,7 +466,13 @@ impl MsgStore for StreamLog {
         if self.storage == Storage::File {
             let (disk, dir) = (Arc::clone(&self.context.disk), self.dir.clone());
             let vault = self.context.pool.vault.clone();
-            let _outcome = self.worker.submit(move || {
+            // A folder without files is not disowned, so it must be gone before the next `Log::save`.
+            let worker = if self.worker.was_used() {
+                &self.worker
+            } else {
+                &self.context.worker
+            };
+            let _outcome = worker.submit(move || {
                 if disk.remove_dir_all(&dir).is_err() {
                     // The next start removes the folder then.
                     let _ignored = Label::DISOWNED.write(disk.as_ref(), vault.as_deref(), &dir, true);

@@ -18,7 +18,7 @@ use super::drain::Jobs;
 use super::drain::layout::IntactBatches;
 use super::read::cache::ReadCache;
 use super::subjects::empty_subject_index;
-use super::upkeep::verify::Verify;
+use super::upkeep::verify::{Verify, last_verified};
 use super::{SEGMENT_BYTES, SEGMENT_BYTES_MIN, Storage, StreamLog, StreamOptions};
 use crate::disk::stored::named;
 use crate::identity::label::Label;
@@ -28,7 +28,7 @@ use crate::journal::recover::replay::{RecoveredEntry, gaps};
 use crate::memory::Share;
 use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
-use crate::segment::{HOLE, Offsets, Segment, linked, parse_name, write};
+use crate::segment::{HOLE, Offsets, Segment, Verified, linked, parse_name, write};
 use crate::store::Context;
 use crate::traits::{Limits, MsgStore as _, State};
 use salvage::segments_in;
@@ -355,13 +355,17 @@ impl StreamLog {
             let restored = self.subjects.restore(&indexes.subjects);
             let Err(path) = restored else {
                 self.load_ttls(&indexes.ttl_pages);
-                self.verify = Verify::all(checkpoint.last_seq);
+                // Damage rarely comes alone.
+                if !checkpoint.lost.is_empty() || self.context.damage.has_unrepaired() {
+                    self.set_verified(Verified::No);
+                }
                 return;
             };
             let text = "the subject index is corrupt and is being rebuilt";
             self.context.damage.report(format!("{}: {text}", path.display()));
         }
         self.build_subjects();
+        self.set_verified(Verified::Now);
         self.mark_dirty();
     }
 
@@ -371,11 +375,7 @@ impl StreamLog {
         segment.len = entry.len;
         segment.live_bytes = entry.live_bytes;
         segment.sealed = true;
-        for (first, count) in &entry.deleted {
-            for slot in *first..first.saturating_add(*count) {
-                segment.deleted.insert(slot as usize);
-            }
-        }
+        segment.deleted = entry.deleted.clone();
         let [data_path, index_path] = segment.paths(&self.dir);
         let disk = self.context.disk.as_ref();
         let exists = match disk.open_existing(&data_path) {
@@ -395,9 +395,18 @@ impl StreamLog {
         {
             segment.offsets = Offsets::Index;
             segment.index = Some(Arc::new(index));
+            segment.verified = last_verified(disk, segment.paths(&self.dir));
         } else {
             let mut offsets = write::scan(&segment.data, entry.base, entry.len);
             offsets.resize(segment.slots, HOLE);
+            // The scan has verified the records that it found.
+            if offsets
+                .iter()
+                .enumerate()
+                .any(|(slot, at)| *at == HOLE && !segment.deleted.contains(slot))
+            {
+                segment.verified = Verified::No;
+            }
             segment.offsets = Offsets::Ram(Arc::new(offsets));
         }
         if segment.is_truncated() {

@@ -1,7 +1,10 @@
 //! Removes many messages: those that match a filter, those before a sequence, or all.
 
+pub(super) mod oldest;
+
 use natterjack_subject::{Filter, FilterSet};
 
+use self::oldest::{Amount, Selection};
 use super::StreamLog;
 use super::drain::layout::IntactBatches;
 use crate::ids::Seq;
@@ -17,7 +20,11 @@ impl StreamLog {
         let is_all = filter.is_none() && purge.keep == 0 && end > self.last();
         let count = match filter {
             None if is_all && !removed.listens() => self.purge_all(),
-            None => self.purge_front(end, purge.keep, removed),
+            None => self.remove_front(
+                end,
+                Amount::messages(self.state.msgs.saturating_sub(purge.keep)),
+                removed,
+            ),
             Some(filter) => self.purge_filtered(filter, end, purge.keep, removed),
         };
         if let Some(up_to) = purge.up_to.filter(|_| filter.is_none()) {
@@ -29,15 +36,15 @@ impl StreamLog {
         count
     }
 
-    fn purge_front(&mut self, end: Seq, keep: u64, removed: &mut dyn Removed) -> u64 {
-        let before = self.state.msgs;
-        while self.state.msgs > keep && self.state.first_seq < end {
-            let first = self.state.first_seq;
-            if !self.apply_remove(first, false, removed) {
-                break;
-            }
-        }
-        before.saturating_sub(self.state.msgs)
+    /// Removes `amount` of the oldest messages before `end`.
+    pub(super) fn remove_front(&mut self, end: Seq, amount: Amount, removed: &mut dyn Removed) -> u64 {
+        let selection = Selection {
+            filter: FilterSet::all(),
+            seqs: self.state.first_seq..end,
+            amount,
+            keep_per_subject: 0,
+        };
+        self.remove_oldest(&selection, removed)
     }
 
     /// Removes all messages at once, for callers that need no notification per message.
@@ -80,33 +87,23 @@ impl StreamLog {
             // Other replicas may count a message that is damaged here.
             self.mark_diverged();
         }
-        let mut left = if keep > 0 {
-            self.count_pending(&set, Seq(1), false).count
-        } else {
-            0
+        let count = match keep {
+            0 => u64::MAX,
+            keep => self.count_pending(&set, Seq(1), false).count.saturating_sub(keep),
         };
-        let mut from = self.state.first_seq;
+        let mut seqs = self.state.first_seq..end;
         if filter.is_literal() {
             let Some(state) = self.subject(filter.as_bytes()) else {
                 return 0;
             };
-            from = from.max(state.first_bound);
+            seqs = seqs.start.max(state.first_bound)..end.min(state.last.next());
         }
-        let mut count = 0_u64;
-        while let Some(message) = self.find_next(&set, from) {
-            if message.seq() >= end || (keep > 0 && left <= keep) {
-                break;
-            }
-            from = message.seq().next();
-            if self.apply_remove(message.seq(), false, removed) {
-                count = count.saturating_add(1);
-                left = left.saturating_sub(1);
-            }
-            // A literal subject may run out of messages long before the end of the stream.
-            if filter.is_literal() && self.subject(filter.as_bytes()).is_none() {
-                break;
-            }
-        }
-        count
+        let selection = Selection {
+            filter: set,
+            seqs,
+            amount: Amount::messages(count),
+            keep_per_subject: 0,
+        };
+        self.remove_oldest(&selection, removed)
     }
 }

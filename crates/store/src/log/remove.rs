@@ -64,7 +64,7 @@ impl StreamLog {
             }
         }
         if !details.subject.is_empty() {
-            self.remove_from_subject(&details.subject, seq);
+            self.remove_from_subject(&details.subject, [seq]);
             removed.removed(seq, &details.subject);
         }
         if seq == self.state.first_seq {

@@ -64,9 +64,9 @@ impl StreamLog {
         })
     }
 
-    /// Removes message `seq` from the index, after it was deleted from the stream.
-    pub(super) fn remove_from_subject(&mut self, subject: &[u8], seq: Seq) {
-        if self.subjects.remove(subject, seq).is_err() {
+    /// Removes the ascending `seqs` from the index, after they were deleted from the stream.
+    pub(super) fn remove_from_subject(&mut self, subject: &[u8], seqs: impl IntoIterator<Item = Seq>) {
+        if self.subjects.remove(subject, seqs).is_err() {
             self.rebuild_subject_index();
         }
     }
@@ -237,20 +237,45 @@ impl StreamLog {
         if !should_spill && !seq.0.is_multiple_of(COLLECT_INTERVAL) {
             return Ok(());
         }
-        let worker = &self.worker;
-        let mut outcome = self.subjects.collect(worker);
-        while should_spill && outcome.is_ok() && self.subjects.is_frozen() {
-            worker.drain();
-            outcome = self.subjects.collect(worker);
-        }
-        match outcome {
-            Ok(()) if should_spill && self.subjects.may_freeze() => self.subjects.freeze(worker),
+        match self.spill_and_wait(should_spill) {
             Ok(()) => {}
             Err(SpillError::Damaged) => return Err(Damaged),
             Err(SpillError::Write(error)) => {
                 self.subjects.stay_in_memory();
                 self.warn_spill_failed(&error);
             }
+        }
+        Ok(())
+    }
+
+    /// Keeps the subject table small during a removal of many messages, in which no upkeep runs. Returns `false` if the
+    /// table cannot be written now.
+    pub(super) fn spill_during_removal(&mut self) -> bool {
+        if !self.update_memory_share() {
+            return true;
+        }
+        if self.context.journal.is_full() {
+            return false;
+        }
+        let outcome = self.spill_and_wait(true);
+        match &outcome {
+            Ok(()) => {}
+            Err(SpillError::Damaged) => self.rebuild_subject_index(),
+            Err(SpillError::Write(error)) => self.warn_spill_failed(error),
+        }
+        outcome.is_ok()
+    }
+
+    /// Installs the worker's results. With `should_spill`, waits until the previous table is written, and starts on the
+    /// current one.
+    fn spill_and_wait(&mut self, should_spill: bool) -> Result<(), SpillError> {
+        self.subjects.collect(&self.worker)?;
+        while should_spill && self.subjects.is_frozen() {
+            self.worker.drain();
+            self.subjects.collect(&self.worker)?;
+        }
+        if should_spill && self.subjects.may_freeze() {
+            self.subjects.freeze(&self.worker);
         }
         Ok(())
     }

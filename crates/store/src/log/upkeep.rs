@@ -1,14 +1,18 @@
 //! Schedules a stream's background work. Idle streams cost nothing.
 
+pub(crate) mod pace;
 pub(super) mod reclaim;
 mod reindex;
 mod restore;
 pub(super) mod rewrite;
 pub(super) mod verify;
 
-use super::{CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog};
+use super::{
+    CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, COMPACT_BYTES_MIN, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog,
+};
 use crate::ids::LogIndex;
 use crate::traits::{MsgStore, Upkeep};
+use crate::worker::Priority;
 
 /// Placeholder for the time of a change, until upkeep records it.
 const TIME_UNKNOWN: i64 = 0;
@@ -16,6 +20,8 @@ const TIME_UNKNOWN: i64 = 0;
 const REPLAY_ENTRIES: u64 = 1024;
 /// Size of the entries that a start replays in negligible time, bytes.
 const REPLAY_BYTES: u64 = 256 * 1024;
+/// Age of changes at which a checkpoint is due if it frees space, nanoseconds.
+const FREEING_CHECKPOINT_AGE_NS: i64 = 2_000_000_000;
 /// Bytes written between checkpoints while space is low.
 const LOW_SPACE_CHECKPOINT_BYTES: u64 = 4 * DRAIN_BYTES;
 
@@ -46,21 +52,8 @@ impl StreamLog {
         if !self.context.journal.is_out_of_space() {
             self.index_one();
         }
-        // While space is short, only a checkpoint allows files to be removed.
-        let stuck = self.context.journal.is_low() && self.has_obsolete_files();
-        let is_urgent = self.context.journal.is_full() && self.bytes_since_checkpoint > 0;
-        let pinned = self.storage == Storage::File
-            && self.context.journal.is_pinning(self.group)
-            && (is_urgent || now_ns >= self.jobs.pinned_retry_ns);
-        let old = self
-            .dirty_since_ns
-            .is_some_and(|since| now_ns.saturating_sub(since) > CHECKPOINT_AGE_NS);
-        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES || self.outgrows_low_space();
         Upkeep {
-            wants_checkpoint: (pinned || old || large || stuck || self.wants_erasure())
-                && !must_defer_writes
-                && self.jobs.checkpoint.is_none()
-                && now_ns >= self.jobs.checkpoint_retry_ns,
+            wants_checkpoint: self.plan_checkpoint(now_ns) && !must_defer_writes,
             busy: !self.jobs.draining.is_empty()
                 || self.jobs.checkpoint.is_some()
                 || self.jobs.scrubbing.is_some()
@@ -68,6 +61,54 @@ impl StreamLog {
                 || !self.jobs.copies.is_empty()
                 || self.subjects.is_busy()
                 || self.verify.is_busy(),
+        }
+    }
+
+    /// Returns whether to start a checkpoint, and sets its priority.
+    fn plan_checkpoint(&mut self, now_ns: i64) -> bool {
+        let journal = &self.context.journal;
+        // While space is short, only a checkpoint allows files to be removed.
+        let stuck = journal.is_low() && self.has_obsolete_files();
+        let is_full = journal.is_full() && self.bytes_since_checkpoint > 0;
+        let pinned = self.storage == Storage::File
+            && journal.is_pinning(self.group)
+            && (is_full || now_ns >= self.jobs.pinned_retry_ns);
+        let old = self
+            .dirty_since_ns
+            .is_some_and(|since| now_ns.saturating_sub(since) > self.checkpoint_age_ns());
+        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES || self.outgrows_low_space();
+        let is_urgent = large || stuck || self.wants_erasure() || old && self.frees_space();
+        let (is_due, priority) = (is_urgent || pinned || old, self.priority(is_urgent));
+        if self.jobs.checkpoint.is_some() {
+            if priority == Priority::Urgent {
+                self.expedite_checkpoint();
+            }
+            return false;
+        }
+        self.jobs.checkpoint_priority = if is_due { priority } else { Priority::Urgent };
+        is_due && now_ns >= self.jobs.checkpoint_retry_ns
+    }
+
+    /// Whether the next checkpoint removes enough files to be made early.
+    const fn frees_space(&self) -> bool {
+        self.jobs.garbage_bytes >= COMPACT_BYTES_MIN
+    }
+
+    /// Age of changes at which a checkpoint is due.
+    const fn checkpoint_age_ns(&self) -> i64 {
+        if self.frees_space() {
+            FREEING_CHECKPOINT_AGE_NS
+        } else {
+            CHECKPOINT_AGE_NS
+        }
+    }
+
+    /// The priority of a job. While space is low, publishers wait for all jobs.
+    pub(super) fn priority(&self, is_urgent: bool) -> Priority {
+        if is_urgent || self.context.journal.is_low() {
+            Priority::Urgent
+        } else {
+            Priority::Routine
         }
     }
 
@@ -126,14 +167,14 @@ impl StreamLog {
         let checkpoint = self.dirty_since_ns.filter(|_| self.jobs.checkpoint.is_none());
         let checkpoint = checkpoint.map(|since| match since {
             TIME_UNKNOWN => 0,
-            since => since.saturating_add(CHECKPOINT_AGE_NS),
+            since => since.saturating_add(self.checkpoint_age_ns()),
         });
         drain
             .into_iter()
             .chain(checkpoint)
             .chain(self.jobs.rewrite_retry_ns)
             .chain(self.read_cache.next_expiry_ns())
-            .chain(self.verify.next_ns())
+            .chain(self.next_verification_ns())
             .min()
     }
 

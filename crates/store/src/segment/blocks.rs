@@ -63,7 +63,6 @@ impl Blocks {
             readahead: Readahead::default(),
             state: Mutex::new(State {
                 seal: None,
-                file: None,
                 map: Bytes::new().into(),
                 end: RECORDS_AT,
                 table: Vec::new(),
@@ -136,22 +135,15 @@ impl Blocks {
 
     /// Appends `records`, whose offset is `at`. A failed write leaves nothing valid.
     pub(crate) fn append(&self, disk: &dyn Disk, at: u64, records: &[Bytes]) -> io::Result<()> {
-        let (file, end, seal) = {
+        let (end, seal) = {
             let state = self.state.lock();
-            (state.file.clone(), state.end, state.seal.clone())
+            (state.end, state.seal.clone())
         };
         let seal = match seal {
             Some(seal) => seal,
             None => FileCrypto::create(&self.pool, &self.path)?,
         };
-        let file = match file {
-            Some(file) => file,
-            None => {
-                let file = super::linked::open_unlinked(disk, &self.path)?;
-                file.write_at(&mut [IoSlice::new(&self.header)], 0)?;
-                file
-            }
-        };
+        let file = super::write::open_to_append(disk, &self.path, &self.header, end)?;
         let mut out = Vec::new();
         let mut heads = Vec::new();
         let mut start = at;
@@ -182,7 +174,7 @@ impl Blocks {
                 state.insert(at, head);
             }
         }
-        (state.file, state.map, state.end) = (Some(file), map, new_end);
+        (state.map, state.end) = (map, new_end);
         Ok(())
     }
 
@@ -230,11 +222,6 @@ impl Blocks {
             FileBytes::Loaded(bytes) => super::map::release_pages(&bytes),
             FileBytes::Lazy(lazy) => lazy.release_pages(),
         }
-    }
-
-    /// Closes the file after the last append.
-    pub(crate) fn close(&self) {
-        self.state.lock().file = None;
     }
 
     /// Returns the bytes from `at` to the end of their block.

@@ -2,6 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::codec::{Decoder, Encoder};
+
+/// Number of runs up to which a set is stored as runs, which all versions read.
+const RUNS_MAX: usize = 4096;
+/// Slot numbers have 32 bits.
+const SLOTS_MAX: usize = u32::MAX as usize;
+
 /// A set of slot numbers. Clones share the bits until one of them changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SlotSet {
@@ -27,17 +34,11 @@ impl SlotSet {
 
     /// Adds a slot. Returns `false` if it was already present.
     pub(crate) fn insert(&mut self, slot: usize) -> bool {
-        if self.contains(slot) {
-            return false;
+        let is_new = !self.contains(slot);
+        if is_new {
+            self.extend([slot]);
         }
-        let (word, bit) = (slot / 64, 1 << (slot % 64));
-        let words = Arc::make_mut(&mut self.words);
-        if word >= words.len() {
-            words.resize(word + 1, 0);
-        }
-        words[word] |= bit;
-        self.len += 1;
-        true
+        is_new
     }
 
     /// Number of slots in the set from `from` up to `end`, exclusive.
@@ -95,21 +96,90 @@ impl SlotSet {
     }
 
     /// Runs of slots in the set, as (first, count).
-    pub(crate) fn runs(&self) -> Vec<(u32, u32)> {
-        let mut runs: Vec<(u32, u32)> = Vec::new();
-        for (n, word) in self.words.iter().enumerate() {
-            let mut rest = *word;
-            while rest != 0 {
-                let bit = rest.trailing_zeros();
-                rest &= rest - 1;
-                let slot = u32::try_from(n * 64).unwrap_or(u32::MAX) + bit;
-                match runs.last_mut() {
-                    Some((first, count)) if *first + *count == slot => *count += 1,
-                    _ => runs.push((slot, 1)),
-                }
-            }
+    fn runs(&self) -> impl Iterator<Item = (usize, usize)> {
+        let mut from = 0;
+        std::iter::from_fn(move || {
+            let first = self.next_present(from)?;
+            from = self.next_absent(first, usize::MAX)?;
+            Some((first, from - first))
+        })
+    }
+
+    fn next_present(&self, from: usize) -> Option<usize> {
+        let mut words = self.words.iter().enumerate().skip(from / 64);
+        words.find_map(|(n, word)| {
+            let rest = word & u64::MAX << from.saturating_sub(n * 64);
+            (rest != 0).then(|| n * 64 + rest.trailing_zeros() as usize)
+        })
+    }
+
+    /// Whether the set has many runs, which would take more space than its bits.
+    pub(crate) fn prefers_bitmap(&self) -> bool {
+        self.runs().nth(RUNS_MAX.max(self.words.len())).is_some()
+    }
+
+    /// Encodes the set as runs, or as a bitmap if that is smaller and the format has bitmaps.
+    pub(crate) fn encode(&self, out: &mut Encoder, has_bitmaps: bool) {
+        let is_bitmap = has_bitmaps && self.prefers_bitmap();
+        if has_bitmaps {
+            out.u8(is_bitmap.into());
         }
-        runs
+        if is_bitmap {
+            out.len(self.words.len());
+            return self.words.iter().for_each(|word| out.u64(*word));
+        }
+        out.len(self.runs().count());
+        for (first, count) in self.runs() {
+            out.len(first);
+            out.len(count);
+        }
+    }
+
+    pub(crate) fn decode(fields: &mut Decoder<'_>, has_bitmaps: bool) -> Option<Self> {
+        if has_bitmaps && fields.u8()? != 0 {
+            let words: Vec<u64> = (0..fields.count()?)
+                .map(|_| fields.u64())
+                .collect::<Option<_>>()?;
+            let len = words.iter().map(|word| word.count_ones() as usize).sum();
+            return Some(Self {
+                words: Arc::new(words),
+                len,
+            });
+        }
+        let mut set = Self::default();
+        for _ in 0..fields.count()? {
+            let first = fields.count()?;
+            set.extend(
+                first
+                    ..first
+                        .checked_add(fields.count()?)
+                        .filter(|end| *end <= SLOTS_MAX)?,
+            );
+        }
+        Some(set)
+    }
+}
+
+impl Extend<usize> for SlotSet {
+    fn extend<I: IntoIterator<Item = usize>>(&mut self, slots: I) {
+        let words = Arc::make_mut(&mut self.words);
+        for slot in slots {
+            let (word, bit) = (slot / 64, 1 << (slot % 64));
+            if word >= words.len() {
+                words.resize(word + 1, 0);
+            }
+            self.len += usize::from(words[word] & bit == 0);
+            words[word] |= bit;
+        }
+    }
+}
+
+#[cfg(test)]
+impl FromIterator<usize> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = usize>>(slots: I) -> Self {
+        let mut set = Self::default();
+        set.extend(slots);
+        set
     }
 }
 
@@ -120,6 +190,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn scattered_slots_are_stored_as_a_bitmap() {
+        for (step, is_bitmap, bytes) in [(2, true, 12_509), (100, false, 8_005), (1, false, 13)] {
+            let (set, mut out) = (
+                (0..100_000).step_by(step).collect::<SlotSet>(),
+                Encoder::default(),
+            );
+            set.encode(&mut out, true);
+            assert_eq!((set.prefers_bitmap(), out.0.len()), (is_bitmap, bytes));
+            assert_eq!(SlotSet::decode(&mut Decoder(&out.0), true), Some(set));
+            assert_eq!(SlotSet::decode(&mut Decoder(&out.0[..bytes - 1]), true), None);
+        }
+    }
 
     proptest! {
         #[test]
@@ -133,8 +217,7 @@ mod tests {
             prop_assert_eq!(set.count(from, end), model.iter().filter(|s| (from..end).contains(*s)).count());
             prop_assert_eq!(set.next_absent(from, 310), (from..310).find(|s| !model.contains(s)));
             prop_assert_eq!(set.previous_absent(from), (0..=from).rev().find(|s| !model.contains(s)));
-            let from_runs: BTreeSet<usize> =
-                set.runs().iter().flat_map(|(f, n)| *f as usize..(*f + *n) as usize).collect();
+            let from_runs: BTreeSet<usize> = set.runs().flat_map(|(first, count)| first..first + count).collect();
             prop_assert_eq!(from_runs, model);
         }
     }

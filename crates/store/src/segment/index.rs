@@ -5,6 +5,7 @@ pub(crate) mod collector;
 pub(crate) mod postings;
 mod ranks;
 pub(super) mod record_meta;
+pub(crate) mod sizes;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::sizes::RecordSizes;
 use super::lazy::FileBytes;
 use super::map::{self, has_faults};
 use super::pool::SegmentContext;
@@ -36,13 +38,14 @@ struct Content {
     offsets: Bytes,
     metas: RecordMetas,
     postings: Arc<Postings>,
+    sizes: Option<RecordSizes>,
 }
 
 /// Location of the content.
 #[derive(Debug)]
 enum ContentLocation {
     /// Mapped, or permanently in memory.
-    Open(Content),
+    Open { content: Content, file: Bytes },
     /// Encrypted or not permanently mapped: loaded on demand, and evicted when others are needed or memory is short.
     OnDemand {
         file: FileBytes,
@@ -93,7 +96,8 @@ pub(crate) fn encode(
 ) -> std::io::Result<Vec<u8>> {
     let metas = subjects.metas();
     let metas_len = record_meta::encoded_len(&metas, offsets.len());
-    let len = 20 + offsets.len() * 4 + metas_len + postings::encoded_len(subjects);
+    let sizes = subjects.sizes(offsets.len());
+    let len = 20 + (offsets.len() + sizes.len()) * 4 + metas_len + postings::encoded_len(subjects);
     let mut out = codec::begin_envelope(len);
     out.u64(base.0);
     out.u64(data_len);
@@ -103,6 +107,7 @@ pub(crate) fn encode(
     }
     record_meta::encode(&metas, offsets.len(), &mut out);
     postings::encode(subjects, &mut out);
+    sizes.iter().for_each(|size| out.u32(size.0));
     match vault {
         None => Ok(codec::finish_envelope(MAGIC, out)),
         Some(_) => crypto::encode_file(vault, MAGIC, path, &out.0[codec::ENVELOPE_BYTES..]),
@@ -133,11 +138,13 @@ fn parse(content: &Bytes, base: Seq) -> Option<(usize, u64, Content)> {
     if found_base != base.0 || metas_at > content.len() {
         return None;
     }
-    let (metas, postings) = RecordMetas::parse(&content.slice(metas_at..))?;
+    let (metas, rest) = RecordMetas::parse(&content.slice(metas_at..))?;
+    let (postings, sizes) = Postings::parse(&rest)?;
     let parsed = Content {
         offsets: content.slice(offsets_at..metas_at),
         metas,
-        postings: Arc::new(Postings::parse(&postings)?),
+        postings: Arc::new(postings),
+        sizes: (sizes.len() == slots * 4).then_some(RecordSizes(sizes)),
     };
     Some((slots, data_len, parsed))
 }
@@ -154,7 +161,10 @@ impl SegmentIndex {
         let content = crypto::decode_file(vault, MAGIC, path, file)?;
         let (slots, data_len, content) = parse(&content, base)?;
         let location = match pool.filter(|_| crypto::is_encrypted(file)) {
-            None => ContentLocation::Open(content),
+            None => ContentLocation::Open {
+                content,
+                file: file.clone(),
+            },
             Some(pool) => ContentLocation::OnDemand {
                 file: file.clone().into(),
                 pool: Arc::clone(pool),
@@ -174,10 +184,10 @@ impl SegmentIndex {
     pub(crate) fn remapped(mut self, mapping: &Bytes) -> Self {
         match &mut self.location {
             ContentLocation::OnDemand { file, .. } => *file = mapping.clone().into(),
-            ContentLocation::Open(content) => {
+            ContentLocation::Open { content, file } => {
                 let body = mapping.get(codec::ENVELOPE_BYTES..).map(|c| mapping.slice_ref(c));
                 if let Some((_, _, parsed)) = body.and_then(|c| parse(&c, self.base)) {
-                    *content = parsed;
+                    (*content, *file) = (parsed, mapping.clone());
                 }
             }
         }
@@ -187,8 +197,8 @@ impl SegmentIndex {
     }
 
     /// Releases the resident pages of the mapping.
-    pub(super) fn release_pages(&self) {
-        if let ContentLocation::Open(content) = &self.location {
+    pub(crate) fn release_pages(&self) {
+        if let ContentLocation::Open { content, .. } = &self.location {
             map::release_pages(&content.offsets);
         }
     }
@@ -245,7 +255,7 @@ impl SegmentIndex {
     /// Whether a mapped page of the file was unreadable.
     pub(crate) fn has_faults(&self) -> bool {
         match &self.location {
-            ContentLocation::Open(content) => has_faults(&content.offsets),
+            ContentLocation::Open { content, .. } => has_faults(&content.offsets),
             ContentLocation::OnDemand { file, .. } => file.has_faults(),
         }
     }
@@ -254,10 +264,14 @@ impl SegmentIndex {
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.location {
-                ContentLocation::Open(content) => content.postings.memory_bytes(),
+                ContentLocation::Open { content, .. } => content.postings.memory_bytes(),
                 ContentLocation::OnDemand { open, .. } => open.lock().as_ref().map_or(0, |content| {
                     let postings = &content.postings;
-                    content.offsets.len() + content.metas.bytes() + postings.bytes() + postings.memory_bytes()
+                    content.offsets.len()
+                        + content.sizes.as_ref().map_or(0, |sizes| sizes.0.len())
+                        + content.metas.bytes()
+                        + postings.bytes()
+                        + postings.memory_bytes()
                 }),
             }
     }
@@ -265,8 +279,26 @@ impl SegmentIndex {
     /// The slots of each subject.
     pub(crate) fn postings(&self) -> Option<Arc<Postings>> {
         match &self.location {
-            ContentLocation::Open(content) => Some(Arc::clone(&content.postings)),
+            ContentLocation::Open { content, .. } => Some(Arc::clone(&content.postings)),
             ContentLocation::OnDemand { .. } => Some(Arc::clone(&self.load()?.postings)),
+        }
+    }
+
+    /// The sizes of the records, unless an earlier version wrote the index.
+    pub(crate) fn sizes(&self) -> Option<RecordSizes> {
+        match &self.location {
+            ContentLocation::Open { content, .. } => content.sizes.clone(),
+            ContentLocation::OnDemand { .. } => self.load()?.sizes.clone(),
+        }
+    }
+
+    /// Verifies the checksum again. A mapping shows damage that has happened since the file was opened.
+    pub(crate) fn is_intact(&self) -> bool {
+        match &self.location {
+            ContentLocation::Open { file, .. } => codec::open_envelope(MAGIC, file).is_some(),
+            ContentLocation::OnDemand { file, pool, path, .. } => {
+                crypto::decode_file(pool.vault.as_deref(), MAGIC, path, &file.bytes()).is_some()
+            }
         }
     }
 
@@ -274,14 +306,14 @@ impl SegmentIndex {
     pub(crate) fn meta(&self, slot: usize) -> Option<(RecordMeta, Arc<Postings>)> {
         let of = |content: &Content| Some((content.metas.get(slot)?, Arc::clone(&content.postings)));
         match &self.location {
-            ContentLocation::Open(content) => of(content),
+            ContentLocation::Open { content, .. } => of(content),
             ContentLocation::OnDemand { .. } => of(&*self.load()?),
         }
     }
 
     pub(crate) fn offset(&self, slot: usize) -> Option<u32> {
         match &self.location {
-            ContentLocation::Open(content) => content.offset(slot),
+            ContentLocation::Open { content, .. } => content.offset(slot),
             ContentLocation::OnDemand { .. } => self.load()?.offset(slot),
         }
     }

@@ -18,7 +18,6 @@ pub(crate) mod write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::DiskFile;
 use crate::ids::Seq;
 use crate::journal::linkable::LinkableFile;
 use crate::record::Message;
@@ -48,6 +47,17 @@ pub(crate) enum Offsets {
     Index,
 }
 
+/// When the records of a segment were last known to be intact on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verified {
+    /// Never, or there is a reason for doubt.
+    No,
+    /// They were just written or read. Upkeep fills in the time.
+    Now,
+    /// Wall clock, nanoseconds.
+    At(i64),
+}
+
 #[derive(Debug)]
 pub(crate) struct Segment {
     /// First sequence it covers.
@@ -66,8 +76,7 @@ pub(crate) struct Segment {
     /// Bytes of live records.
     pub(crate) live_bytes: u64,
     pub(crate) sealed: bool,
-    /// The open file, while the segment grows.
-    pub(crate) file: Option<Arc<dyn DiskFile>>,
+    pub(crate) verified: Verified,
     /// The journal file that the segment's file is a link to.
     pub(crate) source: Option<Arc<LinkableFile>>,
     /// Subjects collected while the segment grows.
@@ -118,7 +127,7 @@ impl Segment {
             live_bytes: 0,
             sealed: false,
             source: None,
-            file: None,
+            verified: Verified::Now,
             collected: Arc::default(),
             resident: Resident::default(),
             readahead: Readahead::default(),
@@ -139,7 +148,7 @@ impl Segment {
             live_bytes: self.live_bytes,
             sealed: true,
             source: self.source.clone(),
-            file: None,
+            verified: self.verified,
             collected: Arc::default(),
             resident: Resident::default(),
             readahead: Readahead::default(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -110,8 +110,6 @@ impl Target {
 /// Result of appending.
 #[derive(Debug)]
 pub(crate) struct Appended {
-    /// The open file for further appends, unless it is a block file.
-    pub(crate) file: Option<Arc<dyn DiskFile>>,
     pub(crate) data: Data,
     /// Whether the file is a link to a journal file, so that nothing was written.
     pub(crate) is_linked: bool,
@@ -134,7 +132,6 @@ pub(crate) struct NewRecords {
 /// Appends records to a segment. While there is plenty of space, its file doubles as it grows, up to `cap` bytes.
 pub(crate) fn append(
     target: &Target,
-    file: Option<Arc<dyn DiskFile>>,
     blocks: Option<Arc<Blocks>>,
     collected: &CollectedSubjects,
     records: &NewRecords,
@@ -144,7 +141,6 @@ pub(crate) fn append(
     if let Some(blocks) = blocks {
         blocks.append(target.disk.as_ref(), at, parts)?;
         return Ok(Appended {
-            file: None,
             data: Data::Blocks(blocks),
             is_linked: false,
         });
@@ -156,19 +152,16 @@ pub(crate) fn append(
     {
         collected.add(target.id.base, at, parts, large);
         return Ok(Appended {
-            file: None,
             data: target.whole(file.as_ref())?,
             is_linked: true,
         });
     }
-    let file = match file {
-        Some(file) => file,
-        None => {
-            let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
-            file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
-            file
-        }
-    };
+    let file = open_to_append(
+        target.disk.as_ref(),
+        &target.data_path(),
+        &header(MAGIC, target.id),
+        at,
+    )?;
     let end = at + total;
     if file.len()? < end {
         // Doubling keeps the number of mappings small; the cap avoids a mostly empty file at the end.
@@ -194,9 +187,23 @@ pub(crate) fn append(
     }
     Ok(Appended {
         data: target.whole(file.as_ref())?,
-        file: Some(file),
         is_linked: false,
     })
+}
+
+/// Opens a segment's file for a write at `at`, and writes its `header` if it is new. No file stays open between writes,
+/// since there may be more streams than descriptors.
+pub(super) fn open_to_append(
+    disk: &dyn Disk,
+    path: &Path,
+    header: &[u8],
+    at: u64,
+) -> io::Result<Arc<dyn DiskFile>> {
+    let file = linked::open_unlinked(disk, path)?;
+    if at == RECORDS_AT || file.len()? < RECORDS_AT {
+        file.write_at(&mut [IoSlice::new(header)], 0)?;
+    }
+    Ok(file)
 }
 
 /// Result of sealing or rewriting.
@@ -219,7 +226,7 @@ pub(crate) fn subject_table(data: &Data, offsets: &[u32]) -> SubjectTable {
             resident_from = at;
         }
         if let Some(message) = data.bytes_from(at).and_then(Message::check) {
-            subjects.add(message.subject(), slot);
+            subjects.add_record(message.view(), slot, false);
         }
     }
     subjects.into_table()
@@ -261,7 +268,6 @@ pub(crate) fn seal(
     collected: &CollectedSubjects,
 ) -> io::Result<Sealed> {
     if let Some(blocks) = blocks {
-        blocks.close();
         let data = Data::Blocks(blocks);
         let table = subject_table(&data, offsets);
         let index = write_index(target, &table, len, offsets)?;
@@ -515,7 +521,7 @@ mod tests {
                 is_unread_bulk,
                 source: None,
             };
-            append(&target, None, None, &collected, &records, u64::MAX).unwrap();
+            append(&target, None, &collected, &records, u64::MAX).unwrap();
             at += batch.body.len() as u64;
             assert_eq!(collected.is_complete(at), is_unread_bulk);
         }

@@ -145,7 +145,7 @@ impl SubjectsCapture {
         }
         for run in &runs {
             if !run.durable.load(Ordering::Relaxed) {
-                sync(run.file.sync_data())?;
+                sync(self.folder.disk.open_existing(run.path())?.sync_data())?;
                 run.durable.store(true, Ordering::Relaxed);
             }
             run.in_checkpoint.store(true, Ordering::Relaxed);

@@ -209,18 +209,26 @@ impl Subjects {
     }
 
     /// Counts the removal of message `seq` of `subject`.
-    pub(crate) fn remove(&mut self, subject: &[u8], seq: Seq) -> Result<(), Damaged> {
+    pub(crate) fn remove(
+        &mut self,
+        subject: &[u8],
+        seqs: impl IntoIterator<Item = Seq>,
+    ) -> Result<(), Damaged> {
         let mut history = std::mem::take(&mut self.scratch);
         let found = self.lookup(subject, &mut history)?;
         let Some(mut state) = found.before else {
             return Ok(());
         };
-        state.count -= 1;
-        state.last_stale |= state.last == seq;
-        if state.first_bound == seq {
-            state.first_bound = seq.next();
+        for seq in seqs {
+            state.count = state.count.checked_sub(1).ok_or(Damaged)?;
+            state.last_stale |= state.last == seq;
+            if state.first_bound == seq {
+                state.first_bound = seq.next();
+            }
+            if !history.is_empty() {
+                self.history_remove(&mut history, seq, &mut state);
+            }
         }
-        self.history_remove(&mut history, seq, &mut state);
         self.live -= usize::from(state.count == 0);
         match found.entry {
             Some(n) if state.count == 0 && self.table.layer_entry(n).below == 0 => {

@@ -5,6 +5,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use bytes::Bytes;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Damaged;
@@ -13,11 +15,14 @@ use super::bloom::fingerprint_of;
 use super::cache::BlockCache;
 use super::footer::Footer;
 use crate::crypto::{Sealer, Vault};
+use crate::disk::is_near_map_limit;
 use crate::disk::{Disk, DiskFile, read_exact};
 use crate::memory::MemoryBudget;
 
 /// Size at which a block is full.
 pub(super) const BLOCK_BYTES: usize = 4 * 1024;
+/// Largest run that is mapped, bytes.
+const MAPPED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Upper bound of a block's size: a subject has at most 64 KiB.
 const BLOCK_BYTES_MAX: u64 = 128 * 1024;
 
@@ -83,13 +88,43 @@ pub(super) struct Fence {
     pub(super) delta_before: i64,
 }
 
+/// How a run's file is read. Small runs are mapped, so that descriptors do not grow with the streams. Large ones are
+/// not, so that resident memory does not grow with the subjects.
+#[derive(Debug)]
+enum Content {
+    Mapped(Bytes),
+    Open(Arc<dyn DiskFile>),
+}
+
+impl Content {
+    fn new(file: Arc<dyn DiskFile>, len: u64) -> Self {
+        let len = usize::try_from(len)
+            .ok()
+            .filter(|len| *len <= MAPPED_BYTES_MAX && !is_near_map_limit());
+        len.and_then(|len| file.map(len).ok())
+            .map_or(Self::Open(file), Self::Mapped)
+    }
+
+    fn read(&self, at: u64, len: u64) -> Option<Vec<u8>> {
+        match self {
+            Self::Mapped(bytes) => Some(
+                bytes
+                    .get(usize::try_from(at).ok()?..)?
+                    .get(..usize::try_from(len).ok()?)?
+                    .to_vec(),
+            ),
+            Self::Open(file) => read_exact(file.as_ref(), at, len),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) number: u64,
     /// Identifies the run's blocks in the cache.
     cache_id: u64,
     path: PathBuf,
-    pub(super) file: Arc<dyn DiskFile>,
+    content: Content,
     cache: Arc<BlockCache>,
     sealer: Option<Sealer>,
     footer: Footer,
@@ -120,7 +155,7 @@ impl Run {
             number: file_info.number,
             cache_id: folder.memory.cache.next_run(),
             path: folder.path(file_info.number),
-            file: file_info.file,
+            content: Content::new(file_info.file, file_info.len),
             cache: Arc::clone(&folder.memory.cache),
             sealer: file_info.sealer,
             entries: footer.entries,
@@ -180,7 +215,7 @@ impl Run {
             .get(n + 1)
             .map_or(self.footer.blocks_end, |f| f.at);
         let len = end.checked_sub(at).filter(|len| *len <= BLOCK_BYTES_MAX);
-        let stored = len.and_then(|len| read_exact(self.file.as_ref(), at, len));
+        let stored = len.and_then(|len| self.content.read(at, len));
         let mut bytes = stored.ok_or(Damaged)?;
         if let Some(sealer) = &self.sealer {
             bytes = sealer.open(&at.to_le_bytes(), &bytes).ok_or(Damaged)?;

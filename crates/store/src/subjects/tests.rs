@@ -54,7 +54,7 @@ fn take(subjects: &mut Subjects, model: &mut Model, subject: &str, last: bool) {
         return;
     };
     let seq = if last { list.pop().unwrap() } else { list.remove(0) };
-    subjects.remove(subject.as_bytes(), Seq(seq)).unwrap();
+    subjects.remove(subject.as_bytes(), [Seq(seq)]).unwrap();
     match list.last() {
         None => {
             model.remove(subject);
@@ -323,7 +323,7 @@ fn dead_texts_are_compacted() {
         subjects.add(text.as_bytes(), Seq(n + 1)).unwrap();
         if n >= 100 {
             let old = format!("subject.with.a.longer.name.{}", n - 100);
-            subjects.remove(old.as_bytes(), Seq(n - 99)).unwrap();
+            subjects.remove(old.as_bytes(), [Seq(n - 99)]).unwrap();
         }
     }
     assert_eq!(subjects.len(), 100);

@@ -180,7 +180,7 @@ impl StreamLog {
     }
 
     /// Scans one span. `misses` counts messages read since the last match.
-    pub(super) fn walk_span(
+    pub(crate) fn walk_span(
         &self,
         span: &Span<'_>,
         filter: &FilterSet,

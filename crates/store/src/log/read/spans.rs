@@ -118,7 +118,7 @@ fn split_spans(segment: Option<&Segment>, seqs: Range<u64>) -> impl DoubleEndedI
 
 impl StreamLog {
     /// Spans of `seqs`, in order. Records that are assigned to a segment but not written are read from the tail.
-    pub(super) fn spans(&self, seqs: Range<u64>) -> impl DoubleEndedIterator<Item = Span<'_>> {
+    pub(crate) fn spans(&self, seqs: Range<u64>) -> impl DoubleEndedIterator<Item = Span<'_>> {
         let (from, to) = (
             seqs.start.max(self.state.first_seq.0),
             seqs.end.min(self.last().0 + 1),

@@ -98,14 +98,12 @@ fn drop_segments(checkpoint: &mut Checkpoint, is_obsolete: impl Fn(SegmentId) ->
 }
 
 fn live_count(segment: &SegmentEntry) -> u64 {
-    let deleted = segment.deleted.iter().map(|(_, count)| u64::from(*count));
-    segment.slots.saturating_sub(deleted.sum())
+    segment.slots.saturating_sub(segment.deleted.len() as u64)
 }
 
 fn first_live(segment: &SegmentEntry) -> Option<Seq> {
-    let slot = match segment.deleted.first() {
-        Some((0, count)) => u64::from(*count),
-        _ => 0,
-    };
-    (slot < segment.slots).then(|| Seq(segment.base.0 + slot))
+    let slot = segment
+        .deleted
+        .next_absent(0, usize::try_from(segment.slots).ok()?)?;
+    Some(Seq(segment.base.0 + slot as u64))
 }

@@ -127,18 +127,20 @@ impl StreamLog {
         // Only a checkpoint frees the old file, and it first writes the buffered messages, so they need space too.
         let buffered = self.undrained.bytes() + self.member.as_ref().map_or(0, |log| log.unapplied_bytes());
         let space = segment.live_bytes + buffered + segment.live_bytes.min(MARGIN_BYTES_MAX);
-        let outcome = self.worker.submit(move || {
-            if memory {
-                rewrite_memory(&data, &offsets, &deleted, new.base)
-            } else if target.lacks_space(space) {
-                Err(io::ErrorKind::StorageFull.into())
-            } else {
-                write::rewrite(&target, &data, &offsets, &deleted, &copies).inspect_err(|_| {
-                    // The partial file may have filled the disk. If this fails, it is removed at the next open.
-                    let _ignored = target.disk.remove(&target.data_path());
-                })
-            }
-        });
+        let outcome = self
+            .worker
+            .submit_as(self.priority(!copies.is_empty() || memory), move || {
+                if memory {
+                    rewrite_memory(&data, &offsets, &deleted, new.base)
+                } else if target.lacks_space(space) {
+                    Err(io::ErrorKind::StorageFull.into())
+                } else {
+                    write::rewrite(&target, &data, &offsets, &deleted, &copies).inspect_err(|_| {
+                        // The partial file may have filled the disk. If this fails, it is removed at the next open.
+                        let _ignored = target.disk.remove(&target.data_path());
+                    })
+                }
+            });
         self.jobs.rewriting = Some(RewriteJob {
             old,
             new,
@@ -179,6 +181,7 @@ impl StreamLog {
         let segment = &mut self.segments[n];
         if self.storage == Storage::File {
             self.jobs.garbage.extend(segment.paths(&dir));
+            self.jobs.garbage_bytes += segment.len;
         }
         let copied = self.jobs.erase.iter();
         let copied = copied.filter(|e| e.segment == job.old);

@@ -1,15 +1,21 @@
-//! Background scrubbing: verifies every record after a stream is opened and then daily, since disks lose data that
-//! nobody reads. The worker checks one segment at a time. Damaged messages are reported and marked as lost.
+//! Background verification: reads every record once a day, since disks lose data that nobody reads. The worker checks
+//! one segment at a time, at the store's [pace](super::pace). Damaged messages are reported and marked as lost.
+//!
+//! The modification time of a segment's index records its last verification. So a start repeats the check only for
+//! segments that are due, or whose file has been modified since.
 
 use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::disk::Disk;
 use crate::ids::Seq;
 use crate::log::{Storage, StreamLog, VERIFY_INTERVAL_NS};
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
-use crate::segment::{Offsets, Segment, SegmentId};
-use crate::worker::Outcome;
+use crate::segment::{Offsets, Segment, SegmentId, Verified};
+use crate::worker::{Outcome, Priority};
 
 /// Minimum time between verifications that are asked for. A peer keeps asking while it lacks a message.
 const REQUEST_INTERVAL_NS: i64 = 3600 * 1_000_000_000;
@@ -20,112 +26,130 @@ type VerifyOutcome = Outcome<io::Result<Vec<usize>>>;
 /// Progress of the verification.
 #[derive(Debug, Default)]
 pub(crate) struct Verify {
-    /// Sequences still to be checked, from the first to the last.
-    remaining: Option<(Seq, Seq)>,
     /// The segment that is being checked, with its damaged slots.
     job: Option<(SegmentId, VerifyOutcome)>,
+    /// The time from the request for a turn until that turn, wall clock nanoseconds.
+    wait: Option<Range<i64>>,
     /// Whether new damage was found.
     found_damage: bool,
-    /// When the last complete verification ended, wall clock nanoseconds; 0 if never.
-    done_ns: i64,
     /// When the last verification began that was [asked for](StreamLog::request_verification).
     requested_ns: Option<i64>,
 }
 
 impl Verify {
-    /// Begins a verification of all messages up to `last`.
-    pub(crate) fn all(last: Seq) -> Self {
-        Self {
-            remaining: Some((Seq(1), last)),
-            ..Self::default()
-        }
-    }
-
-    /// Whether a verification is running.
+    /// Whether a segment is being checked.
     pub(super) const fn is_busy(&self) -> bool {
-        self.remaining.is_some()
-    }
-
-    /// Whether a verification was ever completed.
-    pub(crate) const fn was_done(&self) -> bool {
-        self.remaining.is_none() || self.done_ns != 0
-    }
-
-    /// When the next verification is due.
-    pub(super) fn next_ns(&self) -> Option<i64> {
-        (self.remaining.is_none() && self.done_ns != 0)
-            .then(|| self.done_ns.saturating_add(VERIFY_INTERVAL_NS))
+        self.job.is_some()
     }
 }
 
+/// When the segment with these files was last verified, by their modification times.
+pub(crate) fn last_verified(disk: &dyn Disk, paths: [PathBuf; 2]) -> Verified {
+    match paths.map(|path| disk.open_existing(&path).ok()?.modified_ns()) {
+        [Some(data_ns), Some(index_ns)] if data_ns < index_ns => Verified::At(index_ns),
+        _ => Verified::No,
+    }
+}
+
+fn is_due(segment: &Segment, now_ns: i64) -> bool {
+    segment.live() > 0
+        && match segment.verified {
+            Verified::No => true,
+            Verified::Now => false,
+            // A clock that was set back must not postpone verification forever.
+            Verified::At(at_ns) => now_ns.saturating_sub(at_ns).saturating_abs() >= VERIFY_INTERVAL_NS,
+        }
+}
+
 impl StreamLog {
-    /// Begins a verification ahead of its time, unless one is running or was asked for recently.
+    /// Verifies all segments ahead of their time, unless that was asked for recently.
     pub(crate) fn request_verification(&mut self, now_ns: i64) {
         let is_recent = |at| (0..REQUEST_INTERVAL_NS).contains(&now_ns.saturating_sub(at));
-        if self.storage == Storage::File
-            && !self.verify.is_busy()
-            && !self.verify.requested_ns.is_some_and(is_recent)
-        {
+        if self.storage == Storage::File && !self.verify.requested_ns.is_some_and(is_recent) {
             self.verify.requested_ns = Some(now_ns);
-            self.verify.remaining = Some((Seq(1), self.last()));
+            self.set_verified(Verified::No);
         }
     }
 
-    /// Collects the worker's result for one segment, and submits the next.
+    pub(crate) fn set_verified(&mut self, verified: Verified) {
+        self.segments
+            .iter_mut()
+            .for_each(|segment| segment.verified = verified);
+    }
+
+    /// Whether a segment waits for its first verification, or for one that was asked for.
+    pub(crate) fn has_unverified(&self) -> bool {
+        self.segments
+            .iter()
+            .any(|segment| segment.live() > 0 && segment.verified == Verified::No)
+    }
+
+    /// When the next verification is due.
+    pub(super) fn next_verification_ns(&self) -> Option<i64> {
+        if self.storage == Storage::Memory || self.verify.is_busy() {
+            return None;
+        }
+        if let Some(wait) = &self.verify.wait {
+            return Some(wait.end);
+        }
+        let due_ns = |segment: &Segment| match segment.verified {
+            Verified::No | Verified::Now => 0,
+            Verified::At(at_ns) => at_ns.saturating_add(VERIFY_INTERVAL_NS),
+        };
+        self.segments
+            .iter()
+            .filter(|segment| segment.live() > 0)
+            .map(due_ns)
+            .min()
+    }
+
+    /// Collects the worker's result for one segment, and submits the next when it is its turn.
     pub(super) fn verify_some(&mut self, now_ns: i64) {
         if self.storage == Storage::Memory {
             return;
         }
-        if self.verify.remaining.is_none() && self.verify.done_ns == 0 {
-            // The stream is new, or was read completely when it was opened.
-            self.verify.done_ns = now_ns;
+        for segment in self
+            .segments
+            .iter_mut()
+            .filter(|segment| segment.verified == Verified::Now)
+        {
+            segment.verified = Verified::At(now_ns);
         }
-        // A clock that was set back must not postpone verification forever.
-        let since = now_ns.saturating_sub(self.verify.done_ns);
-        if self.verify.remaining.is_none() && !(0..VERIFY_INTERVAL_NS).contains(&since) {
-            self.verify.remaining = Some((Seq(1), self.last()));
-        }
-        let Some((mut from, last)) = self.verify.remaining else {
-            return;
-        };
         if let Some((id, outcome)) = &self.verify.job {
             let Some(found) = outcome.take() else { return };
-            let id = *id;
+            self.record_damage(*id, found, now_ns);
             self.verify.job = None;
-            // A segment that was rewritten meanwhile is checked again.
-            if let Some(end) = self.record_damage(id, found) {
-                from = end;
-            }
         }
-        let wanted = |s: &&Segment| s.base >= from && s.base <= last && s.live() > 0;
-        match self.segments.iter().find(wanted) {
-            // An unsealed segment is checked while nothing is being written to it.
-            Some(segment) if !segment.sealed && !self.jobs.draining.is_empty() => {
-                self.verify.remaining = Some((segment.base, last));
+        let Some(segment) = self.segments.iter().find(|segment| is_due(segment, now_ns)) else {
+            self.verify.wait = None;
+            if std::mem::take(&mut self.verify.found_damage) {
+                // The subject index still counts the lost messages.
+                self.rebuild_subject_index();
             }
-            Some(segment) => {
-                self.verify.remaining = Some((segment.base, last));
-                self.verify.job = Some((segment.id(), self.submit_verify(segment)));
-            }
-            None => {
-                (self.verify.remaining, self.verify.done_ns) = (None, now_ns);
-                if std::mem::take(&mut self.verify.found_damage) {
-                    // The subject index still counts the lost messages.
-                    self.rebuild_subject_index();
-                }
-            }
+            return;
+        };
+        let reserve = || {
+            self.context
+                .verify_pace
+                .lock()
+                .reserve(segment.len, now_ns, self.context.journal.synced())
+        };
+        let wait = self.verify.wait.get_or_insert_with(|| now_ns..reserve());
+        // A segment is checked while nothing is being written to it.
+        let is_written = self.jobs.draining.iter().any(|job| job.segment == segment.id());
+        if !wait.contains(&now_ns) && !is_written {
+            self.verify.wait = None;
+            self.verify.job = Some((segment.id(), self.submit_verify(segment, now_ns)));
         }
     }
 
-    /// Records damaged messages of a segment. Returns the next sequence to check, or `None` if the segment was
-    /// replaced.
-    fn record_damage(&mut self, id: SegmentId, found: io::Result<Vec<usize>>) -> Option<Seq> {
-        let base = id.base;
-        let segment = match self.segments.iter().find(|s| s.base == base) {
-            Some(segment) if segment.id() != id => return None,
-            Some(segment) => segment,
-            None => return Some(base.next()),
+    /// Records the damaged messages of a segment. One that was rewritten meanwhile is checked again.
+    fn record_damage(&mut self, id: SegmentId, found: io::Result<Vec<usize>>, now_ns: i64) {
+        let Some(n) = self.segments.iter().position(|s| s.id() == id) else {
+            return;
         };
+        self.segments[n].verified = Verified::At(now_ns);
+        let segment = &self.segments[n];
         let slots = found.unwrap_or_else(|error| {
             let group = self.group;
             let text = format!("group {group}: a segment cannot be read: {error}");
@@ -133,13 +157,12 @@ impl StreamLog {
             Vec::new()
         });
         for slot in slots.into_iter().filter(|slot| !segment.deleted.contains(*slot)) {
-            self.mark_lost(Seq(base.0 + slot as u64), segment, slot);
+            self.mark_lost(Seq(id.base.0 + slot as u64), segment, slot);
             self.verify.found_damage = true;
         }
-        Some(segment.end())
     }
 
-    fn submit_verify(&self, segment: &Segment) -> VerifyOutcome {
+    fn submit_verify(&self, segment: &Segment, now_ns: i64) -> VerifyOutcome {
         let mut copy = Segment::new(segment.id());
         copy.slots = segment.slots;
         copy.deleted = segment.deleted.clone();
@@ -149,15 +172,21 @@ impl StreamLog {
             Offsets::Index => Offsets::Index,
         };
         debug_assert!(self.storage == Storage::File, "memory is not damaged");
-        let ([path, _], len) = (segment.paths(&self.dir), segment.len);
+        let ([path, index_path], len) = (segment.paths(&self.dir), segment.len);
         let context = Arc::clone(&self.context);
-        self.worker.submit(move || {
+        self.worker.submit_as(Priority::Routine, move || {
             // A separate mapping, so that its pages are freed with it.
             let file = context.disk.open_existing(&path)?;
             let all = usize::try_from(file.len()?).unwrap_or(0);
             let content = context.pool.content(&path, file.as_ref(), all)?;
             copy.data = Data::open(&context.pool, &path, copy.id(), content)?.up_to(len);
-            Ok(damaged_slots(&copy))
+            let damaged = damaged_slots(&copy);
+            if damaged.is_empty()
+                && let Ok(index) = context.disk.open_existing(&index_path)
+            {
+                index.set_modified_ns(now_ns);
+            }
+            Ok(damaged)
         })
     }
 }

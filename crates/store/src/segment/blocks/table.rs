@@ -1,12 +1,10 @@
 //! Table of the blocks in a segment file, read from their headers or recorded as they are written.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::block::{BlockHeader, HEADER_BYTES};
-use crate::disk::DiskFile;
 use crate::record::ALIGN;
 use crate::segment::RECORDS_AT;
 use crate::segment::lazy::FileBytes;
@@ -44,7 +42,6 @@ impl Entry {
 pub(crate) struct State {
     /// Salt or key, created with the file.
     pub(super) seal: Option<FileCrypto>,
-    pub(super) file: Option<Arc<dyn DiskFile>>,
     /// The written part of the file.
     pub(super) map: FileBytes,
     pub(super) end: u64,

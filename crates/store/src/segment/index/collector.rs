@@ -8,6 +8,7 @@ use hashbrown::HashTable;
 use parking_lot::Mutex;
 
 use super::record_meta::RecordMeta;
+use super::sizes::RecordSize;
 use crate::ids::Seq;
 use crate::record::{self, RecordView};
 use crate::segment::RECORDS_AT;
@@ -28,6 +29,8 @@ pub(crate) struct SubjectCollector {
     entries: Vec<Entry>,
     /// Entry and slot of each record.
     records: Vec<(u32, u32)>,
+    /// Sizes of the leading records, as far as they were collected.
+    sizes: Vec<RecordSize>,
     /// Metadata of the leading records, as far as it was collected.
     metas: Vec<RecordMeta>,
     /// Hash table of indexes into `entries`.
@@ -55,10 +58,13 @@ fn narrow(n: usize) -> u32 {
 }
 
 impl SubjectCollector {
-    /// Adds the record in `slot` with its metadata. Slots must ascend.
-    fn add_record(&mut self, record: RecordView<'_>, slot: u32) {
+    /// Adds the record in `slot` with its size, and if asked with its metadata. Slots must ascend.
+    pub(crate) fn add_record(&mut self, record: RecordView<'_>, slot: u32, with_meta: bool) {
         let entry = self.add(record.subject(), slot);
-        self.metas.extend(RecordMeta::of(record, entry));
+        self.sizes.push(RecordSize::of(record));
+        if with_meta {
+            self.metas.extend(RecordMeta::of(record, entry));
+        }
     }
 
     /// Adds `slot` to the subject, and returns the subject's entry. Slots must ascend.
@@ -145,6 +151,18 @@ impl SubjectTable {
         records.iter().zip(metas).map(ranked).collect()
     }
 
+    /// Returns the size of the record in each of `slots` slots; empty unless all sizes are known.
+    pub(super) fn sizes(&self, slots: usize) -> Vec<RecordSize> {
+        let SubjectCollector { records, sizes, .. } = &self.subjects;
+        let mut by_slot = vec![RecordSize::default(); if sizes.len() == records.len() { slots } else { 0 }];
+        for ((_, slot), size) in records.iter().zip(sizes) {
+            if let Some(entry) = by_slot.get_mut(*slot as usize) {
+                *entry = *size;
+            }
+        }
+        by_slot
+    }
+
     /// The slots of the first subject, ascending, then those of the next.
     pub(super) fn list(&self) -> Vec<u32> {
         let SubjectCollector { entries, records, .. } = &self.subjects;
@@ -194,11 +212,7 @@ impl CollectedSubjects {
         for part in parts {
             for (_, record) in record::iterate_by(part, RecordView::frame) {
                 let slot = u32::try_from(record.seq().0.saturating_sub(base.0)).unwrap_or(u32::MAX);
-                if with_meta {
-                    progress.subjects.add_record(record, slot);
-                } else {
-                    progress.subjects.add(record.subject(), slot);
-                }
+                progress.subjects.add_record(record, slot, with_meta);
             }
             progress.end += part.len() as u64;
         }

@@ -96,10 +96,11 @@ impl Postings {
     pub(crate) fn of(table: &SubjectTable) -> Option<Self> {
         let mut out = Encoder(Vec::with_capacity(encoded_len(table)));
         encode(table, &mut out);
-        Self::parse(&Bytes::from(out.0))
+        Self::parse(&Bytes::from(out.0)).map(|(postings, _)| postings)
     }
 
-    pub(super) fn parse(content: &Bytes) -> Option<Self> {
+    /// Parses the postings at the front of `content`, and also returns the rest.
+    pub(super) fn parse(content: &Bytes) -> Option<(Self, Bytes)> {
         let mut fields = Decoder(content);
         let (subjects, slots) = (fields.count()?, fields.count()?);
         let list_at = subjects
@@ -107,12 +108,16 @@ impl Postings {
             .checked_mul(ENTRY_BYTES)?
             .checked_add(8)?;
         let texts_at = list_at.checked_add(slots.checked_mul(4)?)?;
-        (texts_at <= content.len()).then(|| Self {
+        let end = texts_at
+            .checked_add(word(content, list_at - ENTRY_BYTES) as usize)
+            .filter(|end| *end <= content.len())?;
+        let postings = Self {
             entries: content.slice(8..list_at),
             list: content.slice(list_at..texts_at),
-            texts: content.slice(texts_at..),
+            texts: content.slice(texts_at..end),
             ranks: Mutex::default(),
-        })
+        };
+        Some((postings, content.slice(end..)))
     }
 
     /// Size of the parsed data, bytes.
@@ -216,6 +221,23 @@ impl Postings {
                 }
             }
         }
+    }
+
+    /// Returns the subjects that match `set`.
+    pub(crate) fn matching(&self, set: &FilterSet) -> impl Iterator<Item = usize> + use<> {
+        let mut found = Vec::new();
+        if set.is_all() {
+            found.push(0..self.subjects());
+        } else {
+            self.runs(set, &mut |subjects| found.push(subjects));
+        }
+        found.into_iter().flatten()
+    }
+
+    /// Returns those of a subject's slots that are in `slots`, ascending.
+    pub(crate) fn slots_of(&self, subject: usize, slots: &Range<u32>) -> impl Iterator<Item = u32> + use<'_> {
+        self.within(self.positions(&(subject..subject + 1)), slots)
+            .map(|position| self.slot(position))
     }
 
     /// Number of live slots in `slots` that match `set`.

@@ -2,8 +2,11 @@
 
 mod bounds;
 mod budget;
+mod filled;
 mod holes;
 mod large;
 mod leaving;
 mod lookups;
+mod removal;
 mod replay;
+mod verification;

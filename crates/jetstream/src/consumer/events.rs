@@ -66,6 +66,41 @@ impl Consumers {
         }
     }
 
+    /// The ascending sequences for which [`Self::on_removed`] does more than to count.
+    pub(crate) fn tracked_seqs(&self) -> Vec<u64> {
+        let mut seqs = Vec::new();
+        for consumer in self
+            .ids()
+            .filter_map(|id| self.get(id))
+            .filter(|consumer| !consumer.is_remote)
+        {
+            let state = &consumer.state;
+            seqs.extend(state.pending.iter().map(|pending| pending.sseq));
+            seqs.extend(
+                state
+                    .redelivered
+                    .keys()
+                    .chain(&consumer.last_list.seqs)
+                    .chain(&state.extras().copied),
+            );
+            seqs.extend(state.held.iter().flat_map(|held| held.skipped()));
+            seqs.extend(consumer.tracker.iter().flat_map(|tracker| &tracker.expiring));
+        }
+        seqs.sort_unstable();
+        seqs
+    }
+
+    /// Handles removals that were reported only if they were [tracked](Self::tracked_seqs).
+    pub(crate) fn on_many_removed(&mut self, store: &mut dyn MsgStore, now: Now) {
+        for id in Vec::from_iter(self.ids()) {
+            if let Some(consumer) = self.local_mut(id) {
+                consumer.recount(store);
+                consumer.runnable = true;
+                self.reschedule(id, now);
+            }
+        }
+    }
+
     /// Handles a purge of the subjects that match `purged`, or of the whole stream.
     pub fn on_purged(&mut self, purged: Option<&Filter>, store: &mut dyn MsgStore, now: Now) {
         let state = store.state();

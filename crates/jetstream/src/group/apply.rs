@@ -1,11 +1,14 @@
 //! Applies committed entries. This cannot fail, and has the same result on every replica and after every restart.
 
+mod removed;
+
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
+use self::removed::RemovedMessages;
 use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
-use natterjack_store::{Batch, Committed, EntryBody, Purge, RecordView, Removed, Seq, flags, seeded};
+use natterjack_store::{Batch, Committed, EntryBody, Purge, RecordView, Seq, flags, seeded};
 use natterjack_subject::Filter;
 
 use super::{Outcome, StreamGroup};
@@ -14,54 +17,6 @@ use crate::command::{Command, push_range};
 use crate::consumer::{CONSUMER_DELETED, Consumers, Created};
 use crate::effect::Effects;
 use crate::effect::Level;
-
-/// Collects the messages that the store removes while an entry is applied.
-#[derive(Default)]
-struct RemovedMessages {
-    messages: Vec<(Seq, Vec<u8>)>,
-    /// Whether to fill `messages`, for the consumers.
-    records_subjects: bool,
-    /// The last message stored.
-    newest: Seq,
-    /// Maps each evicted message to the message that evicted it. Only tracked for republishing.
-    evicted_by: Option<HashMap<Seq, Seq>>,
-}
-
-impl RemovedMessages {
-    fn new(records_subjects: bool) -> Self {
-        Self {
-            records_subjects,
-            ..Self::default()
-        }
-    }
-
-    /// Whether `seq` was already evicted when message `stored` was added.
-    fn was_removed_before(&self, seq: Seq, stored: Seq) -> bool {
-        let evicted_by = self.evicted_by.as_ref();
-        evicted_by
-            .and_then(|c| c.get(&seq))
-            .is_some_and(|cause| *cause < stored)
-    }
-}
-
-impl Removed for RemovedMessages {
-    fn removed(&mut self, seq: Seq, subject: &[u8]) {
-        if let Some(evicted_by) = &mut self.evicted_by {
-            evicted_by.insert(seq, self.newest);
-        }
-        if self.records_subjects {
-            self.messages.push((seq, subject.to_vec()));
-        }
-    }
-
-    fn comes(&mut self, seq: Seq) {
-        self.newest = seq;
-    }
-
-    fn listens(&self) -> bool {
-        self.records_subjects || self.evicted_by.is_some()
-    }
-}
 
 /// Which unneeded messages to remove from a stream with interest retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,15 +62,17 @@ impl StreamGroup {
         let EntryBody::Messages(batch) = &entry.body else {
             return;
         };
-        let mut removed = RemovedMessages::new(!self.consumers.is_empty() && !self.skips_consumer_events());
+        let mut removed = self.new_removed();
         let republishing = self.stream.republish.is_some() && !self.restoring;
         let previous = if republishing {
-            removed.evicted_by = Some(HashMap::new());
             self.previous_of(batch)
         } else {
             Vec::new()
         };
-        self.stream.store.append(entry, &mut removed);
+        removed.watch(&previous);
+        self.stream
+            .store
+            .append(entry, &mut removed.listener(&self.consumers));
         for (n, (_, record)) in batch.records().enumerate() {
             self.after_store(record);
             if record.flags() & flags::SCHEDULE != 0 {
@@ -168,9 +125,10 @@ impl StreamGroup {
             {
                 self.consumers.count_expired(one.0.0, &one.1, fx);
             }
-            let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1);
+            let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1 || removed.is_partial());
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);
         }
+        self.recount_if_partial(&removed, now);
         let first = self.stream.store.state().first_seq;
         for (seq, subject) in rollups {
             self.consumers.on_rolled_up(seq, subject, first, now);
@@ -201,9 +159,10 @@ impl StreamGroup {
             keep: 0,
         };
         if purge.filter.is_some() {
-            let mut removed =
-                RemovedMessages::new(!self.skips_consumer_events() && !self.consumers.is_empty());
-            self.stream.store.purge(&purge, &mut removed);
+            let mut removed = self.new_removed();
+            self.stream
+                .store
+                .purge(&purge, &mut removed.listener(&self.consumers));
             self.notify_removed(removed, true, now, fx);
         }
     }
@@ -259,13 +218,15 @@ impl StreamGroup {
                 self.apply_purge(&filter, up_to, keep, now, fx)
             }
             Command::Delete { seq, erase } => {
-                let mut removed = RemovedMessages::new(!self.skips_consumer_events());
-                self.stream.store.remove(Seq(seq), erase, &mut removed);
+                let mut removed = self.new_removed();
+                self.stream
+                    .store
+                    .remove(Seq(seq), erase, &mut removed.listener(&self.consumers));
                 self.notify_removed(removed, false, now, fx);
                 Outcome::Done
             }
             Command::Expire { ranges } => {
-                let removed = self.remove_ranges(&ranges);
+                let removed = self.remove_ranges(&ranges, true);
                 for (seq, subject) in &removed.messages {
                     self.consumers.count_expired(seq.0, subject, fx);
                 }
@@ -310,7 +271,7 @@ impl StreamGroup {
                     }
                 }
                 if !(self.is_following() && seeded::has("finished-kept")) {
-                    let removed = self.remove_ranges(&remove);
+                    let removed = self.remove_ranges(&remove, false);
                     self.notify_removed(removed, false, now, fx);
                 }
                 Outcome::Done
@@ -350,16 +311,30 @@ impl StreamGroup {
     }
 
     fn notify_removed(&mut self, removed: RemovedMessages, quiet: bool, now: Now, fx: &mut dyn Effects) {
-        for (seq, subject) in removed.messages {
-            self.consumers.on_removed(now, seq, &subject, quiet, fx);
+        for (seq, subject) in &removed.messages {
+            self.consumers.on_removed(now, *seq, subject, quiet, fx);
+        }
+        self.recount_if_partial(&removed, now);
+    }
+
+    fn recount_if_partial(&mut self, removed: &RemovedMessages, now: Now) {
+        if removed.is_partial() {
+            self.consumers.on_many_removed(self.stream.store.as_mut(), now);
         }
     }
 
-    fn remove_ranges(&mut self, ranges: &[(u64, u64)]) -> RemovedMessages {
-        let mut removed = RemovedMessages::new(!self.skips_consumer_events() && !self.consumers.is_empty());
+    fn new_removed(&self) -> RemovedMessages {
+        RemovedMessages::new(!self.consumers.is_empty() && !self.skips_consumer_events())
+    }
+
+    fn remove_ranges(&mut self, ranges: &[(u64, u64)], lists_all: bool) -> RemovedMessages {
+        let mut removed = self.new_removed();
+        removed.lists_all = lists_all;
         for (first, last) in ranges {
             for seq in *first..=*last {
-                self.stream.store.remove(Seq(seq), false, &mut removed);
+                self.stream
+                    .store
+                    .remove(Seq(seq), false, &mut removed.listener(&self.consumers));
             }
         }
         removed
@@ -368,10 +343,11 @@ impl StreamGroup {
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
         self.end_config_change(&config);
         let before = self.stream.config.retention;
-        let mut removed = RemovedMessages::new(!self.skips_consumer_events());
+        let mut removed = self.new_removed();
         self.consumers.clamp_replicas(&config);
         let allows_ttls = config.allow_msg_ttl && !self.stream.config.allow_msg_ttl;
-        self.stream.apply_config(config, &mut removed);
+        self.stream
+            .apply_config(config, &mut removed.listener(&self.consumers));
         if allows_ttls {
             let store = self.stream.store.as_ref();
             self.stream.late_ttls.search(store, store.state().last_seq);
@@ -414,9 +390,12 @@ impl StreamGroup {
         };
         // As on nats-server, consumers send advisories for a purge that removes exactly one message.
         let removes_one = keep > 0 && self.stream.store.state().msgs.checked_sub(keep) == Some(1);
-        let mut removed =
-            RemovedMessages::new(!self.skips_consumer_events() && (purge.filter.is_some() || removes_one));
-        let count = self.stream.store.purge(&purge, &mut removed);
+        let mut removed = self.new_removed();
+        removed.records_subjects &= purge.filter.is_some() || removes_one;
+        let count = self
+            .stream
+            .store
+            .purge(&purge, &mut removed.listener(&self.consumers));
         if !self.skips_consumer_events() {
             let quiet = removed.messages.len() != 1;
             self.notify_removed(removed, quiet, now, fx);

@@ -397,6 +397,11 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             _ => return Some(()),
         };
         let entry = Entry::decode(&bytes)?;
+        // A new stream's group is the index of its entry.
+        self.reconciler
+            .changed
+            .lock()
+            .extend(entry.group().into_iter().chain([at.0]));
         let before = entry
             .group()
             .and_then(|group| state.registry.group(group).cloned());

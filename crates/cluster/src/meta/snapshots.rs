@@ -139,6 +139,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             .streams()
             .for_each(|assigned| node.notify(Notice::Assigned(assigned)));
         self.update_cluster_id(node, &registry);
+        *self.reconciler.changed.lock() = crate::reconcile::Scope::All;
         if !seeded::has("meta-snapshot-ignored") {
             state.registry = registry;
         }

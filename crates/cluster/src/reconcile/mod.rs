@@ -3,6 +3,9 @@
 //! It is level-triggered. Each plan compares the meta state with the condition of the local replicas, and yields at
 //! most one job per stream. Nothing about a job is stored: after a failure or a crash, the next plan derives it again.
 //!
+//! A meta entry or a finished job causes a plan for its own stream only. A periodic plan visits all replicas, since their
+//! condition changes without notice.
+//!
 //! Jobs for one stream name run one at a time, and different names run concurrently. The exception is a configuration
 //! update, which does not wait for a membership change, since that may take long.
 
@@ -27,14 +30,15 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use natterjack_raft::member::ServerId;
 pub use opening::{Loaded, Opening, Source};
 use parking_lot::Mutex;
+pub(crate) use plan::Scope;
 use plan::{Condition, Job};
 
+use crate::meta::MetaState;
 use crate::runtime::{AsyncRuntime as _, cancel_on, sleep, timeout};
 use crate::{LocalReplica as _, Node, Task};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between plans while nothing is known to have changed. It grows with the number of replicas, since a plan
-/// visits them all.
+/// Interval between plans for all replicas. It grows with their number.
 const PLAN_INTERVAL_EACH: Duration = Duration::from_millis(1);
 const PLAN_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Delay before a failed job is retried.
@@ -54,6 +58,8 @@ type Name = (String, String);
 pub(crate) struct State {
     /// Whether this server was evacuated since startup. No stream is refilled onto it then.
     pub(crate) is_evacuated: AtomicBool,
+    /// The groups that the meta state has changed since the last plan.
+    pub(crate) changed: Mutex<Scope>,
     /// Groups whose replica is being opened.
     opening: Mutex<BTreeSet<u64>>,
     /// Offline servers that an operator has removed from a stream, by group.
@@ -70,6 +76,7 @@ type Slot = (Name, bool);
 
 struct FinishedJob {
     slot: Slot,
+    group: u64,
     /// Whether the job may have made another job for its stream due.
     has_changed: bool,
     error: Option<String>,
@@ -80,9 +87,11 @@ struct Scheduler {
     running: FuturesUnordered<BoxFuture<'static, FinishedJob>>,
     busy: BTreeMap<Slot, AbortHandle>,
     planned: VecDeque<(Name, u64, Job)>,
+    /// Groups that the next plan must visit: a job has changed them, or theirs had to wait for another one.
+    unsettled: BTreeSet<u64>,
     /// Whether a job has changed a stream since the last plan.
     has_changed: bool,
-    /// Uptime at which the next plan is due even without a change.
+    /// Uptime at which the next plan for all replicas is due.
     plan_at: Duration,
     /// Uptime of the next recovery attempt for each leaderless group.
     recover_at: BTreeMap<u64, Duration>,
@@ -131,12 +140,70 @@ impl Scheduler {
     }
 
     fn plan<N: Node>(&mut self, node: &N) {
-        let (meta, replicas, online) = (node.meta(), node.replicas(), node.online());
+        let (meta, online) = (node.meta(), node.online());
+        let mut scope = std::mem::take(&mut *meta.reconciler.changed.lock());
+        scope.extend(std::mem::take(&mut self.unsettled));
+        scope.extend(self.planned.drain(..).map(|(_, group, _)| group));
+        if meta.uptime() >= self.plan_at {
+            scope = Scope::All;
+        }
+        let (replicas, stored): (Vec<_>, BTreeSet<u64>) = match &scope {
+            Scope::All => (node.replicas(), node.stored().into_iter().collect()),
+            Scope::Only(groups) => (
+                groups
+                    .iter()
+                    .filter_map(|group| Some((*group, node.replica(*group)?)))
+                    .collect(),
+                groups
+                    .iter()
+                    .copied()
+                    .filter(|group| node.local_id(*group).is_some())
+                    .collect(),
+            ),
+        };
         let open: Vec<_> = replicas
             .iter()
             .map(|(group, replica)| (*group, self.condition(node, &online, *group, replica)))
             .collect();
-        let stored: BTreeSet<u64> = node.stored().into_iter().collect();
+        let mut jobs = meta.read(|registry| plan::plan(node.me(), registry, &scope, &open, &stored));
+        jobs.extend(
+            node.due_comparisons()
+                .into_iter()
+                .map(|group| (group, Job::Run(Task::Compare))),
+        );
+        self.queue(node, jobs);
+        self.has_changed = false;
+        if matches!(scope, Scope::All) {
+            self.prune::<N>(meta, &stored, &online);
+            let interval = PLAN_INTERVAL_EACH * u32::try_from(open.len()).unwrap_or(u32::MAX);
+            self.plan_at = meta.uptime() + interval.clamp(POLL_INTERVAL, PLAN_INTERVAL_MAX);
+        }
+    }
+
+    /// Queues the first of `jobs` for each name that is free. So a new stream waits until an old one of its name is closed.
+    fn queue(&mut self, node: &impl Node, jobs: Vec<(u64, Job)>) {
+        let mut names = BTreeSet::new();
+        for (group, job) in jobs {
+            let name = match (&job, node.replica(group)) {
+                (Job::Open(assigned), _) => (assigned.account.clone(), assigned.config.name.clone()),
+                (_, Some(replica)) => replica.name(),
+                (_, None) => continue,
+            };
+            if names.insert(name.clone()) && self.is_free(&name, &job) {
+                self.planned.push_back((name, group, job));
+            } else {
+                self.unsettled.insert(group);
+            }
+        }
+    }
+
+    /// Drops what is known about streams that are gone, and about servers that are back.
+    fn prune<N: Node>(
+        &mut self,
+        meta: &MetaState<N::Rt>,
+        stored: &BTreeSet<u64>,
+        online: &BTreeSet<ServerId>,
+    ) {
         self.recover_at.retain(|group, _| stored.contains(group));
         meta.reconciler
             .announced_losses
@@ -150,31 +217,6 @@ impl Scheduler {
             servers.retain(|id| !online.contains(id));
             meta.assigned(*group).is_some() && !servers.is_empty()
         });
-        let mut jobs = meta.read(|registry| plan::plan(node.me(), registry, &open, &stored));
-        jobs.extend(
-            node.due_comparisons()
-                .into_iter()
-                .map(|group| (group, Job::Run(Task::Compare))),
-        );
-        // A new stream waits until an old stream of the same name is closed. That job comes first in the list.
-        let mut names = BTreeSet::new();
-        let named = jobs.into_iter().filter_map(|(group, job)| {
-            let name = match &job {
-                Job::Open(assigned) => (assigned.account.clone(), assigned.config.name.clone()),
-                _ => replicas
-                    .get(replicas.binary_search_by_key(&group, |(group, _)| *group).ok()?)?
-                    .1
-                    .name(),
-            };
-            (names.insert(name.clone()) && self.is_free(&name, &job)).then_some((name, group, job))
-        });
-        self.planned = named.collect();
-        // With thousands of streams a plan takes longer than a job, so do not plan again after every job.
-        let interval = PLAN_INTERVAL_EACH * u32::try_from(open.len()).unwrap_or(u32::MAX);
-        (self.plan_at, self.has_changed) = (
-            meta.uptime() + interval.clamp(POLL_INTERVAL, PLAN_INTERVAL_MAX),
-            false,
-        );
     }
 
     fn is_free(&self, name: &Name, job: &Job) -> bool {
@@ -209,6 +251,7 @@ impl Scheduler {
                     .map_or_else(|error| Some(error.to_string()), Result::unwrap_or_default);
                 FinishedJob {
                     slot,
+                    group,
                     has_changed,
                     error,
                 }
@@ -230,6 +273,8 @@ impl Scheduler {
     fn on_finished(&mut self, finished: FinishedJob, now: Duration) {
         self.busy.remove(&finished.slot);
         self.has_changed |= finished.has_changed;
+        self.unsettled
+            .extend(finished.has_changed.then_some(finished.group));
         let ((name, _), Some(why)) = (finished.slot, finished.error) else {
             return;
         };
@@ -262,7 +307,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             scheduler.plan(&*node);
         }
         scheduler.start(&node);
-        if is_due || meta.uptime() >= poll_at {
+        if meta.uptime() >= poll_at {
             node.poll().await;
             meta.reconciler.uploads.expire(meta.uptime());
             poll_at = meta.uptime() + POLL_INTERVAL;

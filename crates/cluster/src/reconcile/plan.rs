@@ -46,10 +46,32 @@ pub(super) enum Job {
     Run(Task),
 }
 
-/// Returns jobs with their groups. `open` is sorted by group.
+/// The groups that a plan visits.
+#[derive(Debug)]
+pub(crate) enum Scope {
+    All,
+    Only(BTreeSet<u64>),
+}
+
+impl Default for Scope {
+    fn default() -> Self {
+        Self::Only(BTreeSet::new())
+    }
+}
+
+impl Scope {
+    pub(crate) fn extend(&mut self, more: impl IntoIterator<Item = u64>) {
+        if let Self::Only(groups) = self {
+            groups.extend(more);
+        }
+    }
+}
+
+/// Returns jobs with their groups, those of open replicas first. `open` has the ones in `scope`, sorted by group.
 pub(super) fn plan(
     me: ServerId,
     registry: &Registry,
+    scope: &Scope,
     open: &[(u64, Condition)],
     stored: &BTreeSet<u64>,
 ) -> Vec<(u64, Job)> {
@@ -59,8 +81,12 @@ pub(super) fn plan(
     let is_open = |group| open.binary_search_by_key(&group, |(group, _)| *group).is_ok();
     // A replica that is no longer assigned may be the only one with data, or be needed for a quorum.
     let is_needed = |assigned: &Assigned| assigned.members.contains(&me) || stored.contains(&assigned.group);
-    let missing = registry
-        .streams()
+    let assigned: Vec<_> = match scope {
+        Scope::All => registry.streams().collect(),
+        Scope::Only(groups) => groups.iter().filter_map(|group| registry.group(*group)).collect(),
+    };
+    let missing = assigned
+        .into_iter()
         .filter(|assigned| !is_open(assigned.group) && is_needed(assigned));
     for_open
         .chain(missing.map(|assigned| (assigned.group, Job::Open(Arc::clone(assigned)))))
@@ -132,11 +158,16 @@ mod tests {
             registry.apply(4 + server, registry.group(4).unwrap().placed_on(&[server]));
         }
         let assigned = || Arc::clone(registry.group(4).unwrap());
-        assert_eq!(plan(1, &registry, &[], &[4].into()), [(4, Job::Open(assigned()))]);
-        assert_eq!(plan(2, &registry, &[], &[].into()), []);
+        assert_eq!(
+            plan(1, &registry, &Scope::All, &[], &[4].into()),
+            [(4, Job::Open(assigned()))]
+        );
+        assert_eq!(plan(2, &registry, &Scope::All, &[], &[].into()), []);
+        let only = |group| plan(1, &registry, &Scope::Only([group].into()), &[], &[4].into());
+        assert_eq!((only(4), only(5)), (vec![(4, Job::Open(assigned()))], vec![]));
         let open = [(4, Condition::Following), (5, Condition::Following)];
         assert_eq!(
-            plan(1, &registry, &open, &[4].into()),
+            plan(1, &registry, &Scope::All, &open, &[4].into()),
             [(4, Job::Leave(assigned())), (5, Job::Close)]
         );
     }

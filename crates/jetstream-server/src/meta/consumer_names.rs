@@ -184,8 +184,7 @@ impl ConsumerNames {
 
     /// Records the consumer names of the streams that this server leads, where they have changed.
     fn record_led(self: &Arc<Self>, node: &ClusterNode) {
-        let mut led = node.local_replicas.all();
-        led.retain(|(_, replica)| replica.leads());
+        let led = node.local_replicas.matching(|replica| replica.leads());
         let is_led = |group: &u64| led.binary_search_by_key(group, |(id, _)| *id).is_ok();
         self.names.lock().led.retain(|group, _| is_led(group));
         let now = Instant::now();

@@ -84,8 +84,7 @@ impl DurableRecorder {
         if !node.meta.has_caught_up() || !node.meta.is_current() {
             return;
         }
-        let mut led = node.local_replicas.all();
-        led.retain(|(_, replica)| {
+        let led = node.local_replicas.matching(|replica| {
             replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
         });
         let record = |(group, replica): (u64, OpenReplica)| async move {

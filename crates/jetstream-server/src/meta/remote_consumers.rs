@@ -89,8 +89,12 @@ impl RemoteConsumers<'_> {
     /// or has lost the account's hub.
     pub(crate) fn recall_consumers(self) {
         let mut peers = None;
-        for (_, replica) in self.node.local_replicas.all() {
-            if !replica.stream.has_remote_consumers() || !replica.leads() {
+        for (_, replica) in self
+            .node
+            .local_replicas
+            .matching(|replica| replica.stream.has_remote_consumers())
+        {
+            if !replica.leads() {
                 continue;
             }
             let peers = peers.get_or_insert_with(|| self.node.peers.all());

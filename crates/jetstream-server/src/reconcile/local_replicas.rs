@@ -31,6 +31,8 @@ const REPAIR_DELAY_MAX: Duration = Duration::from_secs(30);
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of comparisons that are started at a time.
 const COMPARISONS_MAX: usize = 16;
+/// Number of replicas that a poll checks for the end of their recovery, on average.
+const SCANNED_PER_CALL: usize = 256;
 
 /// The delay after a failed repair that follows `failures` earlier ones. It starts short, since the peers may just be
 /// starting.
@@ -207,6 +209,8 @@ struct ReplicaTable {
     by_group: BTreeMap<u64, OpenReplica>,
     /// Time of the last scan for replicas to compare.
     last_scan: Option<Instant>,
+    /// Number of calls since the last scan for recovered replicas.
+    skipped_scans: usize,
     /// Groups whose comparison is due.
     to_compare: VecDeque<u64>,
     /// Raft group ids by the store id of their replica.
@@ -229,8 +233,13 @@ impl LocalReplicas {
 
     /// All replicas with their group ids, in ascending order.
     pub fn all(&self) -> Vec<(u64, OpenReplica)> {
+        self.matching(|_| true)
+    }
+
+    /// The same for the `wanted` ones. A periodic task should not clone thousands of others.
+    pub(crate) fn matching(&self, wanted: impl Fn(&OpenReplica) -> bool) -> Vec<(u64, OpenReplica)> {
         let table = self.0.lock();
-        let all = table.by_group.iter();
+        let all = table.by_group.iter().filter(|(_, replica)| wanted(replica));
         all.map(|(group, replica)| (*group, replica.clone())).collect()
     }
 
@@ -357,9 +366,13 @@ impl LocalReplicas {
         replicas.all(|(_, replica)| replica.is_intact())
     }
 
-    /// Returns the replicas that have finished recovery since the last call.
+    /// Returns the replicas that have finished recovery since the last scan. With many replicas, most calls skip it.
     pub(super) fn take_recovered(&self) -> Vec<OpenReplica> {
         let mut table = self.0.lock();
+        table.skipped_scans = (table.skipped_scans + 1) % (1 + table.by_group.len() / SCANNED_PER_CALL);
+        if table.skipped_scans > 0 {
+            return Vec::new();
+        }
         let all = table.by_group.values_mut();
         all.filter_map(|replica| {
             // A replica has no member while it installs a snapshot, which does not end its recovery.

@@ -197,6 +197,8 @@ pub struct Registry {
     /// name.
     tombstones: BTreeMap<u64, BTreeMap<String, u64>>,
     durables: BTreeMap<u64, durables::Recorded>,
+    /// Derived from `streams`.
+    loads: BTreeMap<u64, Load>,
 }
 
 impl Registry {
@@ -269,20 +271,24 @@ impl Registry {
     /// Load of each server.
     #[must_use]
     pub fn loads(&self) -> BTreeMap<u64, Load> {
-        let mut loads = BTreeMap::<u64, Load>::new();
-        for assigned in self.streams.values() {
-            for member in &assigned.members {
-                let load = loads.entry(*member).or_default();
-                load.streams = load.streams.saturating_add(1);
-                load.replicated = load
-                    .replicated
-                    .saturating_add(usize::from(assigned.members.len() > 1));
-                load.leads = load
-                    .leads
-                    .saturating_add(usize::from(assigned.preferred == *member));
+        self.loads.clone()
+    }
+
+    /// Adds a stream to the loads of its servers, or with -1 subtracts it.
+    fn count_load(&mut self, assigned: &Assigned, sign: isize) {
+        for member in &assigned.members {
+            let load = self.loads.entry(*member).or_default();
+            for (count, applies) in [
+                (&mut load.streams, true),
+                (&mut load.replicated, assigned.members.len() > 1),
+                (&mut load.leads, assigned.preferred == *member),
+            ] {
+                *count = count.saturating_add_signed(if applies { sign } else { 0 });
+            }
+            if load.streams == 0 {
+                self.loads.remove(member);
             }
         }
-        loads
     }
 
     /// Applies the log entry at `index`.
@@ -367,6 +373,7 @@ impl Registry {
 
     fn remove(&mut self, group: u64) -> Option<Arc<Assigned>> {
         let removed = self.streams.remove(&group)?;
+        self.count_load(&removed, -1);
         self.names
             .remove(&(removed.account.clone(), removed.config.name.clone()));
         self.origins.remove(&group);
@@ -426,15 +433,19 @@ impl Registry {
     fn insert(&mut self, assigned: Assigned) {
         let key = (assigned.account.clone(), assigned.config.name.clone());
         self.names.insert(key, assigned.group);
+        self.count_load(&assigned, 1);
         self.streams.insert(assigned.group, Arc::new(assigned));
     }
 
     fn change(&mut self, group: u64, change: impl FnOnce(&mut Assigned) -> bool) -> Applied {
-        let assigned = self.streams.get_mut(&group).map(Arc::make_mut);
-        match assigned.is_some_and(change) {
-            true => Applied::Done,
-            false => Applied::Void,
-        }
+        let Some(mut assigned) = self.streams.remove(&group) else {
+            return Applied::Void;
+        };
+        self.count_load(&assigned, -1);
+        let is_done = change(Arc::make_mut(&mut assigned));
+        self.count_load(&assigned, 1);
+        self.streams.insert(group, assigned);
+        if is_done { Applied::Done } else { Applied::Void }
     }
 
     /// Encodes the state for a checkpoint.
@@ -625,6 +636,8 @@ mod tests {
         assert_eq!((loads[&1], loads[&2]), (load(1, 1, 1), load(2, 1, 1)));
         assert_eq!(registry.of_account("A").count(), 2);
         assert_eq!(registry.of_account("B").count(), 0);
+        registry.apply(3, registry.group(1).unwrap().placed_on(&[3]));
+        assert_eq!(registry.loads(), [(2, load(1, 0, 1)), (3, load(1, 0, 1))].into());
     }
 
     #[test]

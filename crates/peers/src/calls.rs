@@ -84,7 +84,7 @@ impl Peers {
                 Err(io::Error::other("the server belongs to another cluster"))
             }
             Item::Raft(Call { to, body, .. }) => {
-                let registration = self.registrations.lock().get(&to).cloned();
+                let registration = self.groups.lock().wake(to);
                 let registration = registration
                     .ok_or_else(|| io::Error::other("the raft group has no member on this server"))?;
                 // Limit calls per group, so that a stuck group rejects calls instead of queueing them.
@@ -107,6 +107,7 @@ impl Peers {
 
 impl Transport for PeerTransport {
     async fn call(&self, to: ServerId, request: Bytes, kind: Channel) -> io::Result<Bytes> {
+        self.peers.groups.lock().wake(self.group);
         if let Some(reply) = self.peers.reply_for_lost(to, self.group, &request) {
             return reply;
         }

@@ -22,6 +22,8 @@ use crate::error::HelloError;
 
 /// Time without a frame after which a control channel is closed, unless the election timeout is longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Minimum interval at which frames are recorded as a sign of life, which takes locks.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a channel within the cluster outlives the last route to its server. Routes reconnect sooner than this after
 /// a reload.
 const NO_ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,15 +97,19 @@ impl RaftChannel {
         let mut heartbeats = interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut led_groups = self.peers.led_groups.subscribe();
-        let (mut received_at, mut routed_at) = (Instant::now(), Instant::now());
+        let (mut recorded_at, mut routed_at) = (Instant::now(), Instant::now());
+        let mut received_at = self.peers.now();
         let is_control = self.kind == Channel::Quick;
         let idle_timeout = IDLE_TIMEOUT.max(self.peers.local.election_timeout);
         let mut count = 0_u32;
         loop {
             tokio::select! {
                 frame = self.frames.message() => {
-                    received_at = Instant::now();
                     let Ok(Some(frame)) = frame else { return };
+                    if is_control && recorded_at.elapsed() >= LIVENESS_INTERVAL {
+                        (recorded_at, received_at) = (Instant::now(), self.peers.now());
+                        self.peers.directory.lock().on_frame(self.peer, self.incarnation, received_at);
+                    }
                     let bytes = self.reassembly.bytes() + frame.item.as_ref().map_or(0, Item::body_len);
                     let call_id = frame.call_id;
                     let handled = match run_blocking(bytes >= BLOCKING_BYTES_MIN, || self.receive(frame)) {
@@ -118,7 +124,7 @@ impl RaftChannel {
                     if self.has_route() {
                         routed_at = Instant::now();
                     }
-                    let is_idle = is_control && received_at.elapsed() > idle_timeout;
+                    let is_idle = is_control && self.peers.now().saturating_sub(received_at) > idle_timeout;
                     if is_idle || self.session.is_closed() || routed_at.elapsed() > NO_ROUTE_TIMEOUT {
                         return;
                     }
@@ -138,7 +144,7 @@ impl RaftChannel {
     fn send_heartbeat(&self, with_leads: bool) {
         let mut heartbeat = self.peers.heartbeat(with_leads);
         heartbeat.claims_receiver = self.peers.claims(self.peer);
-        self.echo.stamp(&mut heartbeat, self.peers.now());
+        self.echo.stamp(&mut heartbeat, self.peers.uptime());
         self.session.try_send(Item::Heartbeat(heartbeat));
     }
 
@@ -157,7 +163,7 @@ impl RaftChannel {
             Some(Item::Reply(body)) => self.session.on_reply(n, Ok(body)),
             Some(Item::Failed(text)) => self.session.on_reply(n, Err(io::Error::other(text))),
             Some(Item::Heartbeat(heartbeat)) => {
-                self.echo.receive(&heartbeat, self.peers.now());
+                self.echo.receive(&heartbeat, self.peers.uptime());
                 let is_disk_full = heartbeat.disk_full;
                 self.peers.on_heartbeat(self.peer, self.incarnation, heartbeat);
                 if is_disk_full {

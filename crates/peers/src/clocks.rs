@@ -34,7 +34,8 @@ fn agreed(mut others: Vec<i64>) -> Option<(i64, i64)> {
 impl Peers {
     /// Records the clock in a `heartbeat`, and logs when it begins or ceases to differ from the local one.
     pub(super) fn check_clock(&self, from: ServerId, heartbeat: &Heartbeat) {
-        let is_fresh = round_trips::measure(heartbeat, self.now()).is_some_and(|time| time < ROUND_TRIP_MAX);
+        let is_fresh =
+            round_trips::measure(heartbeat, self.uptime()).is_some_and(|time| time < ROUND_TRIP_MAX);
         if heartbeat.wall_ns == 0 || !is_fresh {
             return;
         }

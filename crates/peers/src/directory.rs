@@ -16,6 +16,8 @@ use crate::error::HelloError;
 
 /// Time without a heartbeat after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long before that a silent server wakes the sleeping groups, whose members must then allow pre-votes.
+const LATE_MARGIN: Duration = Duration::from_millis(400);
 /// Maximum number of servers in the directory.
 const SERVERS_MAX: usize = 1024;
 
@@ -36,8 +38,8 @@ struct PeerState {
     open_channels: usize,
     heartbeat: Heartbeat,
     led_groups: HashSet<u64>,
-    /// Incremented whenever `led_groups` changes.
-    led_groups_version: u64,
+    /// The groups that have entered or left `led_groups`.
+    changed_groups: HashSet<u64>,
 }
 
 impl PeerState {
@@ -147,14 +149,33 @@ impl Directory {
             peer.is_stopped = false;
             if heartbeat.has_leads {
                 let leads: HashSet<u64> = std::mem::take(&mut heartbeat.leads).into_iter().collect();
-                if peer.led_groups != leads {
-                    peer.led_groups = leads;
-                    peer.led_groups_version += 1;
-                }
+                peer.changed_groups
+                    .extend(peer.led_groups.symmetric_difference(&leads));
+                peer.led_groups = leads;
             }
-            peer.round_trip = round_trips::measure(&heartbeat, now).or(peer.round_trip);
             peer.heartbeat = heartbeat;
         }
+    }
+
+    /// Records any other frame. A busy channel delivers its heartbeats late.
+    pub(super) fn on_frame(&mut self, id: ServerId, incarnation: u64, now: Duration) {
+        if let Some(peer) = self.entry_of_incarnation(id, incarnation) {
+            peer.last_seen = Some(now);
+        }
+    }
+
+    pub(super) fn set_round_trip(&mut self, id: ServerId, incarnation: u64, measured: Option<Duration>) {
+        if let Some(peer) = self.entry_of_incarnation(id, incarnation) {
+            peer.round_trip = measured.or(peer.round_trip);
+        }
+    }
+
+    /// Takes the groups that a server has begun or ceased to lead since the last call.
+    pub(super) fn take_changed_groups(&mut self) -> HashSet<u64> {
+        self.servers
+            .values_mut()
+            .flat_map(|peer| std::mem::take(&mut peer.changed_groups))
+            .collect()
     }
 
     fn entry_of_incarnation(&mut self, id: ServerId, incarnation: u64) -> Option<&mut PeerState> {
@@ -186,14 +207,14 @@ impl Directory {
         servers.filter(move |peer| peer.open_channels > 0 && peer.hello.cluster == cluster)
     }
 
-    /// A hash that changes whenever a server goes online or offline, restarts, or leads different groups.
+    /// A hash that changes whenever a server goes online or offline, is about to go offline, or restarts.
     pub(super) fn fingerprint(&self, now: Duration) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (id, peer) in &self.servers {
             let state = (
                 peer.hello.incarnation,
                 peer.is_online(now),
-                peer.led_groups_version,
+                peer.is_online(now + LATE_MARGIN),
             );
             (id, state).hash(&mut hasher);
         }

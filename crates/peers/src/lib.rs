@@ -18,6 +18,7 @@ mod clocks;
 mod cluster_id;
 mod connect;
 mod directory;
+mod election_clock;
 mod error;
 mod frames;
 mod heartbeat_requests;
@@ -140,6 +141,7 @@ pub struct Peers {
     claims: Mutex<cluster_id::Claims>,
     clocks: Mutex<clocks::Clocks>,
     started: Instant,
+    election_clock: Mutex<election_clock::ElectionClock>,
     /// Address of the dedicated raft port. Without one, peers use the route and gateway ports.
     listen_address: Option<SocketAddr>,
     is_disk_full: AtomicBool,
@@ -162,7 +164,7 @@ pub struct Peers {
     directory: Mutex<Directory>,
     sessions: Mutex<Sessions>,
     tunnels: Mutex<tunnel::Tunnels>,
-    registrations: Mutex<HashMap<u64, Arc<Registration>>>,
+    groups: Mutex<scheduler::Registrations>,
     handlers: Mutex<HashMap<u64, Arc<Handler>>>,
     /// The groups that this server leads.
     led_groups: watch::Sender<Arc<[u64]>>,
@@ -270,6 +272,7 @@ impl Peers {
             claims: Mutex::default(),
             clocks: Mutex::default(),
             started: Instant::now(),
+            election_clock: Mutex::default(),
             listen_address,
             is_disk_full: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
@@ -283,7 +286,7 @@ impl Peers {
             link: Mutex::default(),
             sessions: Mutex::default(),
             tunnels: Mutex::default(),
-            registrations: Mutex::default(),
+            groups: Mutex::default(),
             handlers: Mutex::default(),
             led_groups: watch::Sender::new(Arc::default()),
             tasks: Mutex::default(),
@@ -309,7 +312,7 @@ impl Peers {
             task.abort();
         }
         self.sessions.lock().close_where(|_| true);
-        self.registrations.lock().clear();
+        *self.groups.lock() = scheduler::Registrations::default();
         let handlers = std::mem::take(&mut *self.handlers.lock());
         drop(handlers);
     }
@@ -476,20 +479,25 @@ impl Peers {
             )),
             call_permits: Semaphore::new(GROUP_CALLS_MAX),
         });
-        self.registrations.lock().insert(group, Arc::clone(&registration));
+        self.groups.lock().insert(group, Arc::clone(&registration));
         RegistrationGuard {
             peers: Arc::clone(self),
             registration,
         }
     }
 
-    /// Time since the transport started.
-    fn now(&self) -> Duration {
+    /// Real time since the transport started.
+    fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
+    /// The same by the [`election_clock`], which leaves out this server's stalls.
+    fn now(&self) -> Duration {
+        self.election_clock.lock().now(self.uptime())
+    }
+
     fn registrations(&self) -> Vec<Arc<Registration>> {
-        self.registrations.lock().values().cloned().collect()
+        self.groups.lock().all()
     }
 
     fn hello(&self) -> Hello {
@@ -535,9 +543,13 @@ impl Peers {
     fn on_heartbeat(&self, from: ServerId, incarnation: u64, heartbeat: Heartbeat) {
         self.check_cluster_id(from, &heartbeat);
         self.check_clock(from, &heartbeat);
+        let round_trip = round_trips::measure(&heartbeat, self.uptime());
         self.directory
             .lock()
             .on_heartbeat(from, incarnation, heartbeat, self.now());
+        self.directory
+            .lock()
+            .set_round_trip(from, incarnation, round_trip);
     }
 
     /// Records a new channel to the server of `hello`. Fails if another server has that name.
@@ -551,11 +563,10 @@ impl Peers {
 
 impl Drop for RegistrationGuard {
     fn drop(&mut self) {
-        let mut registrations = self.peers.registrations.lock();
-        let is_same = |registration: &Arc<Registration>| Arc::ptr_eq(registration, &self.registration);
-        if registrations.get(&self.registration.group).is_some_and(is_same) {
-            registrations.remove(&self.registration.group);
-        }
+        self.peers
+            .groups
+            .lock()
+            .remove(self.registration.group, &self.registration);
     }
 }
 

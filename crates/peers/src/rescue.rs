@@ -100,7 +100,7 @@ impl Peers {
         if !(self.is_rescuing() || self.lost.load().contains(&to)) || self.is_online(to) {
             return None;
         }
-        let registration = self.registrations.lock().get(&group).cloned()?;
+        let registration = self.groups.lock().wake(group)?;
         self.with_losses(|losses| losses.answer(to, group, &registration.member.status().members, request))?
     }
 

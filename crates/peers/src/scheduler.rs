@@ -1,5 +1,10 @@
 //! One task that drives the heartbeats and elections of all local raft groups. [`Elections`] decides what is due for
 //! each group.
+//!
+//! Visiting thousands of idle groups would take a tenth of a core, so they *sleep*. A raft call wakes its group, a change
+//! in a server's claims wakes the groups concerned, and a change in its liveness wakes all. A slow sweep finds the rest.
+
+mod groups;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +14,22 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval};
 
+use self::groups::Groups;
 use super::heartbeat_requests::HeartbeatRequests;
 use super::{Member, Peers};
 
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// An idle group is checked only once in this many ticks.
+/// An idle group is visited at most once in this many ticks.
 const IDLE_TICKS: u64 = 5;
+/// Maximum number of sleeping groups that a tick visits.
+const SWEPT_MAX: usize = 16;
+/// How long the leader of a sleeping group counts as alive. Any doubt wakes the group before that.
+const SLEEPING_LEADER_ALIVE: Duration = Duration::from_secs(3600);
 /// The meta group's elections never wait for those of other groups.
 const META_GROUP_ID: u64 = 0;
+
+/// The groups of this server.
+pub(super) type Registrations = Groups<Registration>;
 
 /// A raft group with a member on this server.
 #[derive(Debug)]
@@ -30,11 +43,10 @@ pub(super) struct Registration {
     pub(super) call_permits: Semaphore,
 }
 
-/// State of a group as of its last tick.
+/// State of a group as of its last visit.
 #[derive(Debug)]
 pub(super) struct ScheduleState {
     elections: Elections,
-    is_leader: bool,
     heartbeat_requests: HeartbeatRequests,
 }
 
@@ -42,88 +54,139 @@ impl ScheduleState {
     pub(super) fn new(elections: Elections) -> Self {
         Self {
             elections,
-            is_leader: false,
             heartbeat_requests: HeartbeatRequests::default(),
         }
     }
 }
 
-/// Ticks all groups for as long as the server runs.
+/// Ticks the groups for as long as the server runs.
 pub(super) async fn run(peers: Arc<Peers>) {
     let mut ticks = interval(TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last_fingerprint = 0;
+    let mut last_view = None;
     for count in 0_u64.. {
         ticks.tick().await;
-        let fingerprint = peers.directory.lock().fingerprint(peers.now());
+        let is_overloaded = advance_clock(&peers);
+        let now = peers.now();
+        let fingerprint = peers.directory.lock().fingerprint(now);
+        let changed_groups = peers.directory.lock().take_changed_groups();
         peers.update_full_disks();
-        peers.check_link();
+        // Round trips include the time for which this server is stalled.
+        if !is_overloaded {
+            peers.check_link();
+        }
         peers.end_rescue_if_done();
-        let have_changed = std::mem::replace(&mut last_fingerprint, fingerprint) != fingerprint;
-        let led_groups = tick(&peers, |group| {
-            have_changed || group % IDLE_TICKS == count % IDLE_TICKS
-        });
-        // Announce a change at once, so that followers do not wait for a server that no longer leads their group.
-        peers.led_groups.send_if_modified(|announced| {
-            let is_new = **announced != *led_groups;
-            if is_new {
-                *announced = led_groups.into();
+        let view = Some((fingerprint, peers.is_rescuing(), peers.lost.load_full()));
+        let have_changed = last_view != view;
+        last_view = view;
+        let (awake, swept) = {
+            let mut groups = peers.groups.lock();
+            if have_changed {
+                groups.wake_all();
             }
-            is_new
-        });
+            changed_groups.iter().for_each(|group| drop(groups.wake(*group)));
+            let count = groups.len().div_ceil(usize::try_from(IDLE_TICKS).unwrap_or(1));
+            (groups.awake(), groups.sweep(count.min(SWEPT_MAX)))
+        };
+        let is_campaigning =
+            |registration: &&Arc<Registration>| registration.state.lock().elections.is_campaigning();
+        let mut tick = Tick {
+            peers: &peers,
+            now,
+            campaigns: awake.iter().filter(is_campaigning).count(),
+        };
+        let is_due = |registration: &&Arc<Registration>| {
+            have_changed
+                || registration.group % IDLE_TICKS == count % IDLE_TICKS
+                || changed_groups.contains(&registration.group)
+                || registration.state.lock().elections.needs_fast_polling()
+        };
+        awake
+            .iter()
+            .filter(is_due)
+            .chain(&swept)
+            .for_each(|registration| tick.visit(registration));
+        // Announce a change at once, so that followers do not wait for a server that no longer leads their group.
+        let led_groups = peers.groups.lock().take_changed_led();
+        if let Some(led_groups) = led_groups {
+            peers.led_groups.send_replace(led_groups);
+        }
     }
 }
 
-/// Runs the due heartbeats and elections. Returns the groups that this server leads.
-fn tick(peers: &Peers, is_due: impl Fn(u64) -> bool) -> Vec<u64> {
-    let now = peers.now();
-    let mut led_groups = Vec::new();
-    let registrations = peers.registrations();
-    let is_campaigning =
-        |registration: &&Arc<Registration>| registration.state.lock().elections.is_campaigning();
-    let mut campaigns = registrations.iter().filter(is_campaigning).count();
-    for registration in registrations {
-        let mut state = registration.state.lock();
-        if is_due(registration.group) || state.elections.needs_fast_polling() {
-            let status = registration.member.status();
-            state.is_leader = status.leads;
-            let mut liveness = peers
-                .directory
-                .lock()
-                .liveness(&status.members, registration.group);
-            peers.add_stand_ins(registration.group, &status.members, &mut liveness);
-            campaigns -= usize::from(state.elections.is_campaigning());
-            let ahead = if registration.group == META_GROUP_ID {
-                0
-            } else {
-                campaigns
-            };
-            state.elections.set_campaigns(ahead);
-            let act = state.elections.decide(now, &status, &liveness, rand::random());
-            registration
-                .member
-                .set_leader_alive_for(state.elections.leader_alive_for());
-            let may_campaign = now >= registration.campaigns_from || status.leader.is_some();
-            let act = act.filter(|act| may_campaign || !matches!(act, ElectionAction::Elect { .. }));
-            campaigns += usize::from(state.elections.is_campaigning());
-            if let Some(act) = act {
-                if act != ElectionAction::Beat {
-                    natterjack_net::debug!("Group {}: {act:?}, as {status:?}", registration.group);
-                }
-                registration.member.act(act);
-            }
-            let stale = registration.member.may_be_stale(&status);
-            let stale = stale.then_some((status.last, status.committed));
-            if act.is_none() && state.heartbeat_requests.is_due(now, stale) {
-                registration.member.request_heartbeat();
-            }
-        } else {
-            state.elections.skip_round(now);
+/// Advances the election clock, and logs when an overload begins or ends. Returns whether the server is overloaded.
+fn advance_clock(peers: &Peers) -> bool {
+    let mut clock = peers.election_clock.lock();
+    let (was_overloaded, stall, is_overloaded) = (
+        clock.is_overloaded(),
+        clock.tick(peers.uptime()),
+        clock.is_overloaded(),
+    );
+    drop(clock);
+    if let Some(stall) = stall {
+        let now = peers.now();
+        for registration in peers.registrations() {
+            registration.state.lock().elections.on_stall(now);
         }
-        if state.is_leader {
-            led_groups.push(registration.group);
+        if !was_overloaded {
+            tracing::warn!(
+                "JetStream is overloaded or was paused: its timers ran {} ms late, so it waits longer for other servers",
+                stall.as_millis()
+            );
+        }
+    } else if was_overloaded && !is_overloaded {
+        tracing::info!("JetStream is no longer overloaded");
+    }
+    is_overloaded
+}
+
+struct Tick<'a> {
+    peers: &'a Peers,
+    now: Duration,
+    /// Number of groups whose first election attempt is in progress.
+    campaigns: usize,
+}
+
+impl Tick<'_> {
+    /// Runs the heartbeat or election that is due for a group, and lets it sleep if it has long had none.
+    fn visit(&mut self, registration: &Arc<Registration>) {
+        let (peers, now) = (self.peers, self.now);
+        let Registration { group, member, .. } = &**registration;
+        let (status, mut state) = (member.status(), registration.state.lock());
+        let mut liveness = peers.directory.lock().liveness(&status.members, *group);
+        peers.add_stand_ins(*group, &status.members, &mut liveness);
+        self.campaigns -= usize::from(state.elections.is_campaigning());
+        state.elections.set_campaigns(if *group == META_GROUP_ID {
+            0
+        } else {
+            self.campaigns
+        });
+        state.elections.on_wake(now);
+        let act = state.elections.decide(now, &status, &liveness, rand::random());
+        self.campaigns += usize::from(state.elections.is_campaigning());
+        let is_stale = member.may_be_stale(&status);
+        let is_idle = act.is_none() && !is_stale && !state.elections.needs_fast_polling();
+        let sleeps = peers
+            .groups
+            .lock()
+            .record_visit(*group, registration, now, status.leads, is_idle);
+        let alive_for = state.elections.leader_alive_for();
+        member.set_leader_alive_for(if sleeps && !alive_for.is_zero() {
+            SLEEPING_LEADER_ALIVE
+        } else {
+            alive_for
+        });
+        let may_campaign = now >= registration.campaigns_from || status.leader.is_some();
+        let act = act.filter(|act| may_campaign || !matches!(act, ElectionAction::Elect { .. }));
+        if let Some(act) = act {
+            if act != ElectionAction::Beat {
+                natterjack_net::debug!("Group {group}: {act:?}, as {status:?}");
+            }
+            member.act(act);
+        }
+        let stale = is_stale.then_some((status.last, status.committed));
+        if act.is_none() && state.heartbeat_requests.is_due(now, stale) {
+            member.request_heartbeat();
         }
     }
-    led_groups.sort_unstable();
-    led_groups
 }

@@ -17,6 +17,8 @@ use super::pieces;
 
 /// Maximum number of frames that wait to be written.
 const QUEUE_FRAMES: usize = 1024;
+/// The same for heartbeats.
+const QUEUE_HEARTBEATS: usize = 16;
 /// Maximum size of the calls that wait to be written. A larger call is queued when no other call waits.
 const QUEUE_BUDGET_KIB: usize = 16 << 10;
 /// Number of unanswered calls from which a frame is likely to be followed by others.
@@ -50,6 +52,8 @@ impl Role {
 pub(super) struct Session {
     pub(super) role: Role,
     queue: mpsc::Sender<Queued>,
+    /// Frames that overtake those in `queue`.
+    heartbeats: mpsc::Sender<Queued>,
     budget: Arc<Semaphore>,
     next_call_id: AtomicU64,
     /// Has one reference for the session, and one for each unanswered call in either direction.
@@ -77,9 +81,11 @@ impl Session {
     /// Returns the session, and the stream of frames to write to the connection.
     pub(super) fn new(role: Role) -> (Self, impl Stream<Item = Frame> + Send + 'static) {
         let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE_FRAMES);
+        let (heartbeats, mut queued_heartbeats) = mpsc::channel(QUEUE_HEARTBEATS);
         let session = Self {
             role,
             queue,
+            heartbeats,
             budget: Arc::new(Semaphore::new(QUEUE_BUDGET_KIB)),
             next_call_id: AtomicU64::new(1),
             calls: Arc::default(),
@@ -90,7 +96,10 @@ impl Session {
         let (mut is_idle, calls) = (true, Arc::downgrade(&session.calls));
         let frames = stream::poll_fn(move |context| {
             if unfinished.is_none() {
-                let next = queued.poll_recv(context);
+                let next = match queued_heartbeats.poll_recv(context) {
+                    heartbeat @ Poll::Ready(Some(_)) => heartbeat,
+                    _ => queued.poll_recv(context),
+                };
                 let was_idle = std::mem::replace(&mut is_idle, next.is_pending());
                 unfinished = ready!(next);
                 if was_idle && calls.strong_count() > BUSY_CALLS_MIN {
@@ -116,10 +125,10 @@ impl Session {
         Arc::clone(&self.calls)
     }
 
-    /// Queues a frame that expects no reply. Returns `false` if the queue is full.
+    /// Queues a hello or a heartbeat, ahead of calls and replies. Returns `false` if too many are waiting.
     pub(super) fn try_send(&self, item: Item) -> bool {
         let frame = item.into();
-        self.queue.try_send(Queued { frame, permit: None }).is_ok()
+        self.heartbeats.try_send(Queued { frame, permit: None }).is_ok()
     }
 
     /// Sends the reply to one of the other server's calls.

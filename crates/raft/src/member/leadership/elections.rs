@@ -120,6 +120,8 @@ pub struct Elections {
     has_proposed_blank: bool,
     /// Since when another server claims the leadership, while this member knows no leader.
     claimed_since: Option<Duration>,
+    /// The term during the last stall, and when that ended.
+    stall: Option<(u64, Duration)>,
     /// Elections started with a reachable quorum since the leader was lost.
     attempts: u32,
     /// The term at the last decision.
@@ -156,6 +158,7 @@ impl Elections {
             stepped_down_term: None,
             has_proposed_blank: false,
             claimed_since: None,
+            stall: None,
             attempts: 0,
             term: 0,
             campaigns: 0,
@@ -212,6 +215,27 @@ impl Elections {
         }
     }
 
+    /// Records that the time since the last decision was no pause of this process, however long it was.
+    #[doc(hidden)]
+    pub const fn on_wake(&mut self, now: Duration) {
+        self.last_poll = Some(now);
+    }
+
+    /// Records a stall of this process that the caller's clock leaves out. A leader then steps down only if another server
+    /// claims the group, so a cluster that stalls as a whole keeps its leaders.
+    #[doc(hidden)]
+    pub const fn on_stall(&mut self, now: Duration) {
+        self.stall = Some((self.term, now));
+    }
+
+    /// Whether another server has probably been elected during a recent stall.
+    fn was_replaced(&self, now: Duration, servers: &BTreeMap<ServerId, Liveness>) -> bool {
+        let is_claim = |since, h: &Liveness| h.leads && !h.refuses && h.at + HEARTBEAT_INTERVAL >= since;
+        self.stall.is_some_and(|(term, at)| {
+            term == self.term && now <= at + self.timeout && servers.values().any(|h| is_claim(at, h))
+        })
+    }
+
     /// Whether this member's first election attempt is in progress.
     #[must_use]
     pub const fn is_campaigning(&self) -> bool {
@@ -247,7 +271,9 @@ impl Elections {
             (self.election_due, self.attempts) = (None, 0);
             // A paused process may have missed an election.
             let was_paused = now.saturating_sub(last_poll) > self.pause_max();
-            let is_isolated = was_paused || !self.is_quorum_reachable(now, status, servers);
+            let is_isolated = was_paused
+                || self.was_replaced(now, servers)
+                || !self.is_quorum_reachable(now, status, servers);
             if !is_isolated {
                 self.leader_alive_for = LEASE;
             }

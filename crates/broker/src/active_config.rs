@@ -59,6 +59,7 @@ pub struct ActiveConfig {
     pub leafnodes: Arc<LeafNodes>,
     /// The `consumer_policies`; `None` in the tools that open a store without serving clients.
     pub consumer_policies: Option<Arc<[ConsumerPolicy]>>,
+    pub store_verify_rate: Option<u64>,
 }
 
 impl ActiveConfig {
@@ -75,6 +76,7 @@ impl ActiveConfig {
             mqtt: Mqtt::default(),
             leafnodes: Arc::default(),
             consumer_policies: None,
+            store_verify_rate: None,
         }
     }
 
@@ -88,6 +90,12 @@ impl ActiveConfig {
             .with_mqtt(self.mqtt.clone())
             .with_leafnodes(Arc::clone(&self.leafnodes))
             .with_consumer_policies(self.consumer_policies.clone())
+            .with_store_verify_rate(self.store_verify_rate)
+    }
+
+    pub const fn with_store_verify_rate(mut self, rate: Option<u64>) -> Self {
+        self.store_verify_rate = rate;
+        self
     }
 
     pub fn with_consumer_policies(mut self, policies: Option<Arc<[ConsumerPolicy]>>) -> Self {

@@ -47,6 +47,8 @@ pub struct Settings {
     pub presentation: Presentation,
     /// Settings for the consumers that match, in the order of the file.
     pub consumer_policies: Vec<ConsumerPolicy>,
+    /// Bytes per second that the background verification of stored messages may read; `None` is the default.
+    pub store_verify_rate: Option<u64>,
     /// The operators and the account resolver.
     pub operators: OperatorMode,
     /// The trusted operators and accounts, once [`Settings::trust`] has been called with the operator JWTs.
@@ -103,6 +105,7 @@ impl Settings {
         self.remarks.extend(sections.remarks);
         self.presentation = sections.presentation;
         self.consumer_policies = sections.consumer_policies;
+        self.store_verify_rate = sections.store_verify_rate;
         let https_host = std::mem::take(&mut self.encryption.https_host);
         if !https_host.is_empty() {
             self.options.http_host = https_host;

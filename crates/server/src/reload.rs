@@ -89,7 +89,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
     let policies = Some(updated.consumer_policies.into());
-    let resolver = updated.operators.resolver;
+    let (resolver, verify_rate) = (updated.operators.resolver, updated.store_verify_rate);
     let (mqtt, updated) = (updated.mqtt, updated.options);
     let previous = broker.config.load_full();
     let mut lines = changes(&previous.options, &updated).map_err(unsupported)?;
@@ -99,6 +99,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
     lines.extend((previous.consumer_policies != policies).then(|| "Reloaded: consumer_policies".to_owned()));
+    lines.extend(
+        (previous.store_verify_rate != verify_rate).then(|| "Reloaded: store_verify_rate".to_owned()),
+    );
     configure_log(updated.logging.clone(), presentation.clone()).await?;
     let digest = updated.config_digest.clone();
     prepare_tls(broker, &tls);
@@ -120,6 +123,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
         .with_logins(Arc::new(logins))
         .with_presentation(presentation)
         .with_consumer_policies(policies)
+        .with_store_verify_rate(verify_rate)
         .with_trust(trust)
         .with_mqtt(mqtt)
         .with_leafnodes(Arc::new(leafnodes.clone()));

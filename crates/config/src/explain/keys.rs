@@ -3,7 +3,7 @@
 use crate::table::tls::ocsp;
 use crate::table::{
     Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
-    policies, presentation, server, tls, websocket,
+    policies, presentation, server, store, tls, websocket,
 };
 
 /// Top-level blocks that no table has a key for, with their aliases.
@@ -50,6 +50,7 @@ fn top_level() -> Vec<Known> {
         of(&tls::TOP),
         of(&operator::TOP),
         of(&policies::TOP),
+        of(&store::TOP),
     ];
     let all = server::SECTIONS.iter().map(of).chain(tables);
     let mut keys: Vec<Known> = all.flatten().collect();

@@ -14,7 +14,7 @@ use crate::sections::{cluster, gateways, leafnodes, links, logins, top, websocke
 use crate::security::logins::Logins;
 use crate::security::operator::OperatorMode;
 use crate::security::tls::Encryption;
-use crate::table::{mqtt, operator, policies, presentation, tls};
+use crate::table::{mqtt, operator, policies, presentation, store, tls};
 use crate::topology::cluster::Cluster;
 use crate::topology::gateways::Gateways;
 use crate::topology::leafnodes::LeafNodes;
@@ -56,6 +56,7 @@ pub(crate) struct Sections {
     pub(crate) logins: Logins,
     pub(crate) presentation: Presentation,
     pub(crate) consumer_policies: Vec<ConsumerPolicy>,
+    pub(crate) store_verify_rate: Option<u64>,
     pub(crate) remarks: Vec<String>,
 }
 
@@ -109,6 +110,7 @@ pub(crate) fn read(
         }
         tls::TOP.read(name, value, &mut sections.encryption, &mut diagnostics);
         operator::TOP.read(name, value, &mut sections.operators, &mut diagnostics);
+        store::TOP.read(name, value, &mut sections.store_verify_rate, &mut diagnostics);
         policies::TOP.read(name, value, &mut sections.consumer_policies, &mut diagnostics);
         presentation::TOP.read(name, value, &mut sections.presentation, &mut diagnostics);
         presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut diagnostics);

@@ -3,7 +3,7 @@
 use natterjack_conf::Value;
 
 use crate::loader::walk::Diagnostics;
-use crate::table::{access, cluster, is_enabled, operator, policies, presentation, tls};
+use crate::table::{access, cluster, is_enabled, operator, policies, presentation, store, tls};
 
 /// Top-level blocks that [`crate::Settings`] holds. The tables declare only the keys inside them.
 const SETTINGS_BLOCKS: [&str; 8] = [
@@ -23,6 +23,7 @@ fn is_settings_key(key: &str) -> bool {
         || tls::TOP.supports(key)
         || operator::TOP.supports(key)
         || policies::TOP.supports(key)
+        || store::TOP.supports(key)
         || presentation::TOP.supports(key)
         || presentation::SYSLOG.supports(key)
 }

@@ -14,6 +14,7 @@ pub(crate) mod policies;
 pub(crate) mod presentation;
 pub(crate) mod reference;
 pub(crate) mod server;
+pub(crate) mod store;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 

@@ -115,6 +115,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     write_section(page, &jetstream::BLOCK)?;
     write_section(page, &jetstream::LIMITS)?;
     write_section(page, &jetstream::BATCH)?;
+    write_section(page, &super::store::TOP)?;
     write_section(page, &policies::TOP)?;
     write_section(page, &policies::POLICY)?;
     write_section(page, &mqtt::BLOCK)?;

@@ -96,6 +96,7 @@ impl JetStream {
     pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
         self.check_misplaced()?;
         inline_commit::start(&self.store);
+        self.apply_verify_rate();
         for account in self.host.broker.accounts.all() {
             if *account.name != *self.host.broker.system_account()
                 && !account.is_placeholder.load(Ordering::Acquire)

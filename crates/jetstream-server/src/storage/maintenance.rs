@@ -9,13 +9,19 @@ use natterjack_jsapi::advisory;
 use natterjack_net::clock;
 use natterjack_store::{Health, UpkeepRequest};
 use natterjack_subject::names::nuid;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::JetStream;
 use crate::host::publish_advisory;
+use crate::stream::Stream;
 use crate::stream::requests::Control;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Number of streams that are asked for upkeep at a time, and the pause after them.
+const UPKEEP_BATCH: usize = 16;
+const UPKEEP_PAUSE: Duration = Duration::from_millis(5);
+/// Bytes per second.
+const DEFAULT_VERIFY_RATE: u64 = 64 << 20;
 /// Duration of a journal write after which the disk counts as hung.
 const HANG_THRESHOLD: Duration = Duration::from_secs(10);
 /// Interval at which a persistent failure is logged again.
@@ -48,6 +54,28 @@ struct Reporter {
 
 /// Runs the maintenance until JetStream shuts down.
 pub(crate) async fn run(jetstream: Weak<JetStream>) {
+    tokio::join!(maintain(&jetstream), request_upkeep(&jetstream));
+}
+
+/// Schedules upkeep for the streams that the store names, since even an idle stream's upkeep can free space for others.
+/// Thousands that begin a checkpoint at once would keep the busy ones from running for half a second.
+async fn request_upkeep(jetstream: &Weak<JetStream>) {
+    while let Some(streams) = jetstream
+        .upgrade()
+        .map(|jetstream| jetstream.streams_for_upkeep())
+    {
+        let next = sleep(INTERVAL);
+        for batch in streams.chunks(UPKEEP_BATCH) {
+            for stream in batch.iter().filter_map(Weak::upgrade) {
+                stream.send(Control::UpkeepSoon);
+            }
+            sleep(UPKEEP_PAUSE).await;
+        }
+        next.await;
+    }
+}
+
+async fn maintain(jetstream: &Weak<JetStream>) {
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut reporter = Reporter::default();
@@ -60,7 +88,7 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
         if let Some(node) = jetstream.cluster_node() {
             node.meta.save_if_due(clock::wall());
         }
-        jetstream.request_upkeep();
+        jetstream.apply_verify_rate();
         let is_hung = jetstream.is_hung();
         if let Some(peers) = jetstream.host.peers() {
             peers.set_disk_state(jetstream.health() == Health::Full, is_hung);
@@ -81,22 +109,30 @@ impl JetStream {
         self.store.writing_for() > HANG_THRESHOLD
     }
 
-    /// Schedules upkeep for the streams that the store names, since even an idle stream's upkeep can free space for
-    /// others.
-    fn request_upkeep(&self) {
+    /// Passes `store_verify_rate` to the store. A reload may have changed it.
+    pub(crate) fn apply_verify_rate(&self) {
+        let configured = self.host.broker.config.load().store_verify_rate;
+        self.store
+            .set_verify_rate(configured.unwrap_or(DEFAULT_VERIFY_RATE));
+    }
+
+    fn streams_for_upkeep(&self) -> Vec<Weak<Stream>> {
         let requests = self.store.upkeep_request();
         if matches!(&requests, UpkeepRequest::Of(groups) if groups.is_empty()) {
-            return;
+            return Vec::new();
         }
-        for stream in self.accounts().iter().flat_map(|account| account.all_streams()) {
-            let is_requested = match &requests {
-                UpkeepRequest::All => true,
-                UpkeepRequest::Of(groups) => groups.contains(&stream.group),
-            };
-            if is_requested {
-                stream.send(Control::UpkeepSoon);
-            }
-        }
+        let is_requested = |stream: &Arc<Stream>| match &requests {
+            UpkeepRequest::All => true,
+            UpkeepRequest::Of(groups) => groups.binary_search(&stream.group).is_ok(),
+        };
+        let streams = self
+            .accounts()
+            .into_iter()
+            .flat_map(|account| account.all_streams());
+        streams
+            .filter(is_requested)
+            .map(|stream| Arc::downgrade(&stream))
+            .collect()
     }
 }
 

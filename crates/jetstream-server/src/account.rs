@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use natterjack_broker::account::Account;
 use natterjack_broker::router::sub::Sub;
 use natterjack_jetstream::Environment;
@@ -35,6 +35,7 @@ use parking_lot::{Mutex, RwLock};
 use super::JetStream;
 use super::api::RequestQueue;
 use super::stream::Stream;
+use crate::api::ApiLoad;
 use crate::backup::restore;
 use crate::consumer_settings::RestoreCheck;
 use crate::source::upstream;
@@ -74,6 +75,7 @@ pub struct JsAccount {
     pub(super) template_subs: Mutex<BTreeMap<String, Vec<Arc<Sub>>>>,
     /// Queue of API requests; set when the API starts.
     pub(super) api_queue: OnceLock<Arc<Mailbox<RequestQueue>>>,
+    pub(crate) api_load: ApiLoad,
     /// Number of API requests.
     pub(crate) api_total: AtomicU64,
     /// Number of API requests that failed.
@@ -108,6 +110,7 @@ impl JsAccount {
             assigned_configs: RwLock::default(),
             template_subs: Mutex::default(),
             api_queue: OnceLock::new(),
+            api_load: ApiLoad::default(),
             api_total: AtomicU64::new(0),
             api_errors: AtomicU64::new(0),
         }
@@ -191,9 +194,9 @@ impl JsAccount {
 
     /// Waits until the published state of the account's streams includes all acknowledged messages.
     pub(crate) async fn wait_for_state(&self) {
-        for stream in self.streams() {
-            stream.wait_for_state().await;
-        }
+        let mut streams = self.streams();
+        streams.retain(|stream| stream.is_state_stale.load(Ordering::Acquire));
+        join_all(streams.iter().map(|stream| stream.wait_for_state())).await;
     }
 
     /// The stream configs and limits to validate a new config against.
@@ -253,16 +256,16 @@ impl JsAccount {
     pub fn info(&self) -> AccountInfo {
         let streams = self.streams();
         let configs: Vec<Arc<StreamConfig>> = streams.iter().map(|stream| stream.config()).collect();
-        let count_sourcing = |name: &str| {
-            let origins = configs.iter().flat_map(|c| c.mirror.iter().chain(&c.sources));
-            let matching = origins.filter(|o| o.name == name && o.consumer.is_none());
-            matching.filter(|o| upstream::is_local(o, self)).count()
-        };
+        let mut sourcing = BTreeMap::<&str, usize>::new();
+        let origins = configs.iter().flat_map(|c| c.mirror.iter().chain(&c.sources));
+        for origin in origins.filter(|o| o.consumer.is_none() && upstream::is_local(o, self)) {
+            *sourcing.entry(&origin.name).or_default() += 1;
+        }
         let streams: Vec<(Arc<StreamConfig>, u64, u64)> = streams
             .iter()
             .map(|stream| {
                 // Mirrors and sources count as consumers of their origin, though they are not listed.
-                let consumers = stream.consumers.read().len() + count_sourcing(&stream.name);
+                let consumers = stream.consumers.read().len() + sourcing.get(&*stream.name).unwrap_or(&0);
                 (stream.config(), stream.state.lock().bytes, consumers as u64)
             })
             .collect();

@@ -28,9 +28,14 @@ impl ApiTask {
         Some(Mode::Standalone)
     }
 
-    /// Rejects a call that needs a higher API level, or whose account has no JetStream. Returns whether it passed.
-    pub(super) fn check_level_and_account(&mut self, request: &Request, call: &ApiCall<'_>) -> bool {
+    /// Rejects a call that has waited too long, needs a higher API level, or whose account has no JetStream. Returns
+    /// whether it passed.
+    pub(super) fn admit(&mut self, request: &Request, call: &ApiCall<'_>) -> bool {
         let kind = call.response();
+        if let Err(error) = request.check_deadline(&self.account) {
+            self.respond_error(request, kind, &error);
+            return false;
+        }
         // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
         let is_reset = matches!(call, ApiCall::ConsumerReset { .. });
         if !request.is_level_supported && !is_reset {

@@ -98,7 +98,7 @@ impl ApiTask {
         stream_name: &str,
         names: CreateNames,
     ) {
-        if self.take_responsibility(request, call).is_none() || !self.check_level_and_account(request, call) {
+        if self.take_responsibility(request, call).is_none() || !self.admit(request, call) {
             return;
         }
         let Some(stream) = self.account.stream(stream_name) else {
@@ -200,6 +200,7 @@ impl ConsumerCreation {
 
     /// Step 4: checks the request against the stream, its consumers and the limits.
     fn validate(&mut self, task: &mut StreamTask, mut params: CreateRequest) -> Result<Admitted, ApiError> {
+        self.api.request.check_deadline(&self.api.account)?;
         let cx = &mut task.cx;
         let name = || {
             let mut name = String::new();

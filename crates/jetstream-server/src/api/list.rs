@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use natterjack_jsapi::request::StreamList;
 use natterjack_jsapi::response::{self, Page};
 use natterjack_subject::collides;
@@ -87,11 +88,14 @@ impl ApiTask {
         };
         let all = self.matching_streams(&params);
         let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
-        let mut infos = Vec::with_capacity(streams.len());
-        for stream in streams {
-            let info = stream.ask(|reply| Read::ListEntry(reply).when(Consistency::OwnWrites));
-            infos.extend(info.await);
-        }
+        let ask = |stream: &Arc<Stream>| {
+            stream.ask_now(|reply| Read::ListEntry(reply).when(Consistency::OwnWrites))
+        };
+        let infos: Vec<_> = join_all(streams.iter().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
         let mut out = Vec::new();
         response::records(&mut out, kind, &paging, "streams", &infos);
         self.respond(request, &out);

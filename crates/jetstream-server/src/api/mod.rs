@@ -17,6 +17,7 @@ mod create_consumer;
 mod list;
 mod message;
 mod missing_stream;
+mod overload;
 mod pending;
 mod queue;
 mod redrive;
@@ -47,6 +48,7 @@ pub(crate) use self::calls::StreamCall;
 use self::calls::{check_body, stream_of};
 use self::create_consumer::CreateNames;
 pub(crate) use self::create_consumer::ParsedCreation;
+pub(crate) use self::overload::ApiLoad;
 pub(super) use self::queue::RequestQueue;
 use self::queue::{Limits, Work};
 pub(crate) use self::stream_request::{ApiEvent, StreamApiRequest};
@@ -82,6 +84,8 @@ pub(super) struct Request {
     origin_cluster: Option<String>,
     /// Counts the request against the API queue's limit for as long as any task holds a copy.
     claim: Option<Arc<ByteReservation>>,
+    /// Monotonic time after which it is [refused](overload) instead of started.
+    deadline_ns: Option<u64>,
 }
 
 impl Request {
@@ -99,6 +103,7 @@ impl Request {
             rights: PublishRights::default(),
             origin_cluster: None,
             claim: None,
+            deadline_ns: None,
         }
     }
 }
@@ -142,7 +147,7 @@ impl Service for ApiService {
         if is_stream_request(message.subject) || self.is_handled_elsewhere() {
             return false;
         }
-        let request = Request {
+        let mut request = Request {
             suffix: String::from_utf8_lossy(suffix).into_owned(),
             // A request without a reply subject is still executed.
             reply: message.reply.unwrap_or_default().to_vec(),
@@ -154,7 +159,12 @@ impl Service for ApiService {
             rights: PublishRights::of(message),
             origin_cluster: dispatcher.cluster_of(message),
             claim: None,
+            deadline_ns: None,
         };
+        if !self.limits.applies_to(&request) {
+            let wait_ns = overload::wait_max_ns(&request, self.mailbox.backpressure.bytes());
+            request.deadline_ns = wait_ns.map(|wait_ns| natterjack_net::clock::mono() + wait_ns);
+        }
         let mut dropped = queue::Dropped::default();
         let is_full = self.mailbox.push(request.weight(), |requests| {
             dropped = requests.push_request(request, self.limits);
@@ -246,7 +256,7 @@ impl ApiTask {
         if let Some((stream, names)) = CreateNames::of(&call) {
             self.create_consumer(request, &call, stream, names).await;
         } else if let Some(mode) = self.take_responsibility(request, &call)
-            && self.check_level_and_account(request, &call)
+            && self.admit(request, &call)
         {
             let is_handled = match &mode {
                 Mode::Standalone => false,

@@ -1,4 +1,4 @@
-//! The queue of API requests. By default a client that sends too many requests is throttled. If a limit is configured
+//! The queue of API requests. By default [`overload`](super::overload) handles a flood. If a limit is configured
 //! and reached, all queued requests of that kind (info or other) are dropped, and the system account gets an advisory
 //! (jetstream_api.go `apiDispatch`).
 
@@ -55,6 +55,11 @@ pub(super) struct Limits {
 }
 
 impl Limits {
+    /// Whether a limit is configured for the kind of `request`.
+    pub(super) fn applies_to(self, request: &Request) -> bool {
+        self.calls.is_some() || self.infos.is_some() && is_info_request(request)
+    }
+
     /// Reads the configured limits. The info limit defaults to the general one.
     pub(super) fn of(options: &Options) -> Self {
         let options = &options.jetstream;
@@ -77,7 +82,7 @@ const INFO_PREFIXES: [&str; 8] = [
     "CONSUMER.LIST.",
 ];
 
-fn is_info_request(request: &Request) -> bool {
+pub(super) fn is_info_request(request: &Request) -> bool {
     INFO_PREFIXES
         .iter()
         .any(|prefix| request.suffix.starts_with(prefix))
@@ -171,6 +176,7 @@ mod tests {
             rights: crate::consumer_settings::PublishRights::default(),
             origin_cluster: None,
             claim: None,
+            deadline_ns: None,
         }
     }
 

@@ -68,6 +68,9 @@ impl StreamApiRequest {
 
     /// Handles the call, in `run_blocking` if it may be slow.
     pub(crate) fn handle(self, call: StreamCall, task: &mut StreamTask) {
+        if let Err(error) = self.request.check_deadline(&self.account) {
+            return self.refuse(&mut task.cx, error);
+        }
         let is_slow = if call.is_quick() {
             self.request.is_large()
         } else {

@@ -3,6 +3,7 @@
 mod failover;
 mod leader_changes;
 pub(crate) mod outages;
+mod overload;
 mod restart_health;
 mod restarts;
 #[cfg(target_os = "linux")]

@@ -1,5 +1,6 @@
 //! A server with many streams of which few are used: the others cost nothing, neither while it runs nor when it stops.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::Client;
@@ -10,14 +11,19 @@ const STREAMS: usize = 400;
 /// How long the server is watched.
 const WATCHED: Duration = Duration::from_secs(1);
 
-/// How often threads of the server have waited so far: each time, something had woken them.
-fn naps(server: &Server) -> Outcome<u64> {
+/// The server's folder in `/proc`.
+fn process(server: &Server) -> Outcome<PathBuf> {
     let name = server.ports_file_name()?;
     let pid = name
         .rsplit_once('_')
         .and_then(|(_, rest)| rest.strip_suffix(".ports"));
+    Ok(Path::new("/proc").join(pid.ok_or("no process id")?))
+}
+
+/// How often threads of the server have waited so far: each time, something had woken them.
+fn naps(server: &Server) -> Outcome<u64> {
     let mut naps = 0;
-    for task in std::fs::read_dir(format!("/proc/{}/task", pid.ok_or("no process id")?))? {
+    for task in std::fs::read_dir(process(server)?.join("task"))? {
         let status = std::fs::read_to_string(task?.path().join("status"))?;
         let line = status
             .lines()
@@ -82,6 +88,28 @@ fn idle_streams_use_no_processor_and_delay_no_stop() -> Outcome {
         assert_eq!(names["total"], STREAMS);
         let info = api(&client, "STREAM.INFO.S7", "").await?;
         assert_eq!(info["state"]["messages"], 1);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn written_streams_keep_no_descriptors() -> Outcome {
+    run_within(3 * LIMIT, async {
+        let server = Server::start().await?;
+        let client = server.client().await?;
+        for n in 0..STREAMS {
+            create(&client, n).await?;
+            client.request(format!("s{n}.x"), "one".into()).await?;
+        }
+        eventually("a segment for each stream", LIMIT * 2, || async {
+            let folders = std::fs::read_dir(server.dir().join("store/jetstream/streams"))?.flatten();
+            let segments = folders.map(|folder| folder.path().join("seg-0000000000000001-0000.dat"));
+            Ok((segments.filter(|path| path.exists()).count() == STREAMS).then_some(()))
+        })
+        .await?;
+        let descriptors = std::fs::read_dir(process(&server)?.join("fd"))?.count();
+        assert!(descriptors < STREAMS / 4, "{descriptors}");
         Ok(())
     })
 }

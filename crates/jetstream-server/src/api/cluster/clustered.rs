@@ -13,7 +13,7 @@ use natterjack_cluster::rpc::await_leader;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jetstream::stream::{Create, check_create, check_update};
 use natterjack_jsapi::request::StreamList;
-use natterjack_jsapi::response::{self, Page};
+use natterjack_jsapi::response;
 use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 use natterjack_net::clock;
@@ -185,7 +185,16 @@ impl PendingResponse {
     }
 
     /// Responds with a page of stream infos, gathered from the streams' leaders.
-    async fn respond_with_list(self, paging: Page, streams: Vec<Arc<Assigned>>) {
+    async fn respond_with_list(self, params: StreamList) {
+        let _permit = match self.request.wait_to_gather(&self.account).await {
+            Ok(permit) => permit,
+            Err(error) => return self.respond_error(&error),
+        };
+        let (paging, streams) = page(
+            &matching_assignments(&self.account, &self.node, &params),
+            params.offset,
+            STREAMS_MAX,
+        );
         let mut by_server: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for assigned in &streams {
             for server in servers_of(&*self.node, assigned) {
@@ -224,6 +233,10 @@ impl PendingResponse {
 
     /// Responds with the account's usage, summed over all servers.
     async fn respond_with_account_info(self) {
+        let _permit = match self.request.wait_to_gather(&self.account).await {
+            Ok(permit) => permit,
+            Err(error) => return self.respond_error(&error),
+        };
         let info = self.node.usage().account_info(&self.account).await;
         let mut out = Vec::new();
         response::record(&mut out, self.kind, &info);
@@ -241,6 +254,21 @@ pub(super) fn find_assignment(
         .meta
         .read(|registry| registry.stream(&account.account.name, name).cloned());
     found.ok_or(errors::STREAM_NOT_FOUND)
+}
+
+fn matching_assignments(account: &JsAccount, node: &ClusterNode, params: &StreamList) -> Vec<Arc<Assigned>> {
+    let subject = params.subject.as_bytes();
+    let is_match = |config: &StreamConfig| {
+        let mut candidates = config.subjects.iter();
+        subject.is_empty() || candidates.any(|candidates| collides(candidates.as_bytes(), subject))
+    };
+    let account = &account.account.name;
+    // The subjects are searched outside the meta state's lock, which all accounts share.
+    let mut streams: Vec<_> = node
+        .meta
+        .read(|registry| registry.of_account(account).cloned().collect());
+    streams.retain(|assigned| is_match(&assigned.config));
+    streams
 }
 
 impl ApiTask {
@@ -366,26 +394,11 @@ impl ApiTask {
         Ok(())
     }
 
-    fn matching_assignments(&self, node: &ClusterNode, params: &StreamList) -> Vec<Arc<Assigned>> {
-        let subject = params.subject.as_bytes();
-        let is_match = |config: &StreamConfig| {
-            let mut candidates = config.subjects.iter();
-            subject.is_empty() || candidates.any(|candidates| collides(candidates.as_bytes(), subject))
-        };
-        let account = &self.account.account.name;
-        // The subjects are searched outside the meta state's lock, which all accounts share.
-        let mut streams: Vec<_> = node
-            .meta
-            .read(|registry| registry.of_account(account).cloned().collect());
-        streams.retain(|assigned| is_match(&assigned.config));
-        streams
-    }
-
     fn names_clustered(&mut self, node: &ClusterNode, request: &Request, kind: &str) -> bool {
         let Some(params) = self.parse_list(request, kind) else {
             return true;
         };
-        let all = self.matching_assignments(node, &params);
+        let all = matching_assignments(&self.account, node, &params);
         let all: Vec<String> = all.iter().map(|a| a.config.name.clone()).collect();
         self.respond_names(request, kind, &all, params.offset);
         true
@@ -395,9 +408,7 @@ impl ApiTask {
         let params: StreamList = pending
             .request
             .parse("JSApiStreamListRequest", self.account.is_strict())?;
-        let all = self.matching_assignments(&pending.node, &params);
-        let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
-        tokio::spawn(watched_task(pending.respond_with_list(paging, streams)));
+        tokio::spawn(watched_task(pending.respond_with_list(params)));
         Ok(())
     }
 }

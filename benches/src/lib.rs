@@ -10,8 +10,9 @@ mod server;
 mod wire;
 
 pub use appends::{AppendBuffer, AppendFile};
+pub use cases::scale::{Run, SCENARIOS, Scenario};
 pub use cases::{Case, Load, all_cases};
 pub use meter::{Meter, Sample};
 pub use program::{Program, SyncDelay};
-pub use report::{Row, json, table};
+pub use report::{Row, figure_lines, json, table};
 pub use server::Server;

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use natterjack_benches::{Case, Load, Program, Row, Sample, Server, SyncDelay, all_cases, json, table};
+use natterjack_benches::{
+    Case, Load, Program, Row, Run, SCENARIOS, Sample, Scenario, Server, SyncDelay, all_cases, figure_lines,
+    json, table,
+};
 
 /// Compares two NATS servers under the same load.
 #[derive(Debug, Parser)]
@@ -35,10 +38,13 @@ struct Arguments {
     /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen` and of a blocked key, and at most the keys of `shapes`.
     #[arg(long, default_value_t = 1_000_000)]
     subjects: usize,
+    /// Size of the `scale/…` scenarios, in per cent.
+    #[arg(long, default_value_t = 100)]
+    percent: usize,
     /// Write the figures here as well.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Prefixes of the cases to run; all if none is given.
+    /// Prefixes of the cases to run; all but `scale/…` if none is given.
     cases: Vec<String>,
 }
 
@@ -51,7 +57,10 @@ fn say(text: &str) {
 /// Returns the cases that start with one of `prefixes`, or all if there is none. A prefix without a case is an error.
 fn select(prefixes: &[String]) -> Result<Vec<&'static Case>> {
     for prefix in prefixes {
-        let is_known = all_cases().any(|case| case.name.starts_with(prefix));
+        let mut names = all_cases()
+            .map(|case| case.name)
+            .chain(SCENARIOS.iter().map(|scenario| scenario.name));
+        let is_known = names.any(|name| name.starts_with(prefix));
         ensure!(is_known, "no case starts with \"{prefix}\"");
     }
     let is_wanted =
@@ -67,6 +76,30 @@ fn run(program: &Program, case: &Case, load: &Load) -> Result<Sample> {
     };
     (case.run)(&server, load)
         .with_context(|| format!("{} on {}\n{}", case.name, program.path.display(), server.log()))
+}
+
+/// Runs `scenario` once on each server, and prints its figures. nats-server may fail to finish.
+fn compare(scenario: &Scenario, ours: &Program, peer: Option<&Program>, percent: usize) -> Result<()> {
+    let run = |program| {
+        let mut run = Run {
+            percent,
+            figures: Vec::new(),
+        };
+        let server = if scenario.is_replicated {
+            Server::start_three(program, scenario.config)
+        } else {
+            Server::start(program, true, scenario.config)
+        };
+        let outcome = server.and_then(|server| (scenario.run)(server, &mut run));
+        (run.figures, outcome)
+    };
+    let (figures, outcome) = run(ours);
+    let (peer_figures, peer_outcome) = peer.map_or_else(|| (Vec::new(), Ok(())), run);
+    say(&figure_lines(scenario.name, &figures, &peer_figures));
+    if let Err(error) = peer_outcome {
+        say(&format!("nats-server got no further: {error:#}\n"));
+    }
+    outcome.context(scenario.name)
 }
 
 fn main() -> Result<()> {
@@ -101,7 +134,18 @@ fn main() -> Result<()> {
         say(&row.line());
         rows.push(row);
     }
-    say(&format!("\n{}", table(&rows)));
+    if !rows.is_empty() {
+        say(&format!("\n{}", table(&rows)));
+    }
+    for scenario in SCENARIOS {
+        if arguments
+            .cases
+            .iter()
+            .any(|prefix| scenario.name.starts_with(prefix))
+        {
+            compare(scenario, &ours, peer.as_ref(), arguments.percent)?;
+        }
+    }
     if let Some(path) = &arguments.json {
         std::fs::write(path, json(&rows).to_string())?;
     }

@@ -115,6 +115,17 @@ pub fn table(rows: &[Row]) -> String {
     out
 }
 
+/// The figures of a scenario as a table, with those of nats-server as far as it has any.
+#[must_use]
+pub fn figure_lines(scenario: &str, ours: &[(String, f64)], peer: &[(String, f64)]) -> String {
+    let mut out = format!("| {scenario} | ours | nats-server |\n| --- | --- | --- |\n");
+    for (n, (name, value)) in ours.iter().enumerate() {
+        let peer = peer.get(n).map(|(_, value)| figure(*value)).unwrap_or_default();
+        let _infallible = writeln!(out, "| {name} | {} | {peer} |", figure(*value));
+    }
+    out
+}
+
 /// All rows as JSON.
 #[must_use]
 pub fn json(rows: &[Row]) -> Value {

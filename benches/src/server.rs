@@ -1,6 +1,9 @@
 //! The server of one benchmark run. It starts with an empty store, and its resource use is read from `/proc`.
 
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::net::TcpStream;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -149,12 +152,61 @@ impl Server {
         bail!("nobody listens for {kind}\n{}", self.log())
     }
 
-    /// Kills the server, and starts another on the same store.
+    /// Kills the server and the rest of its cluster, and starts them again on the same stores.
     ///
     /// # Errors
     /// It does not start again.
     pub fn kill_and_start(&self) -> Result<Self> {
-        Self::when_ready(self.inner.respawn()?, self.shuts_down)
+        self.members().for_each(|member| member.inner.process().kill());
+        let start = |member: &Self| Self::when_ready(member.inner.respawn()?, self.shuts_down);
+        let mut first = start(self)?;
+        first.others = self.others.iter().map(start).collect::<Result<_>>()?;
+        Ok(first)
+    }
+
+    pub(crate) fn signal_member(&self, n: u32, signal: Signal) -> Result<()> {
+        let member = self.members().nth(n.try_into()?).unwrap_or(self);
+        Ok(member.inner.process().signal(signal)?)
+    }
+
+    /// Whether `/healthz` of all servers of its cluster succeeds.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let ask = |member: &Self| {
+            let mut socket =
+                TcpStream::connect(member.inner.url_of("monitoring")?.rsplit('/').next()?).ok()?;
+            socket.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
+            std::io::read_to_string(socket).ok()
+        };
+        self.members()
+            .all(|member| ask(member).is_some_and(|response| response.contains(" 200 ")))
+    }
+
+    /// The folders of all servers of its cluster.
+    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+        self.members()
+            .map(|member| member.inner.dir().to_owned())
+            .collect()
+    }
+
+    /// The most open descriptors of a server of its cluster.
+    pub(crate) fn descriptors(&self) -> usize {
+        let count = |member: &Self| {
+            std::fs::read_dir(format!("/proc/{}/fd", member.inner.process().id())).map_or(0, Iterator::count)
+        };
+        self.members().map(count).max().unwrap_or(0)
+    }
+
+    /// Bytes that the server and the rest of its cluster have read from disk.
+    pub(crate) fn read_bytes(&self) -> f64 {
+        self.members().map(|s| s.proc_field("io", "read_bytes:")).sum()
+    }
+
+    /// Resident memory without mapped files of the largest server of its cluster, in MiB.
+    pub(crate) fn private_mib(&self) -> f64 {
+        self.members()
+            .map(|s| s.proc_field("status", "RssAnon:"))
+            .fold(0.0, f64::max)
+            / 1024.0
     }
 
     /// Sends `SIGTERM` and waits for the exit.

@@ -173,12 +173,16 @@ impl Wire {
 
     /// Gives [`Self::take`] a short timeout.
     pub(crate) fn use_short_timeout(&self) -> Result<()> {
-        Ok(self.stream.socket().set_read_timeout(Some(SHORT_READ_TIMEOUT))?)
+        self.set_timeout(SHORT_READ_TIMEOUT)
+    }
+
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> Result<()> {
+        Ok(self.stream.socket().set_read_timeout(Some(timeout))?)
     }
 
     /// Raises the read timeout, for replies that take minutes.
     pub(crate) fn use_long_timeout(&self) -> Result<()> {
-        Ok(self.stream.socket().set_read_timeout(Some(READ_TIMEOUT * 10))?)
+        self.set_timeout(READ_TIMEOUT * 10)
     }
 
     /// Receives bytes without parsing them. Returns their number, or 0 after a timeout.

@@ -10,6 +10,7 @@ mod jetstream;
 mod logins;
 mod ready;
 mod request;
+pub(crate) mod scale;
 mod shapes;
 mod streams;
 

@@ -261,6 +261,20 @@ async fn a_journal_file_that_is_also_a_segment_opens_whole() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn checkpoints_with_bitmaps_of_deleted_messages_open_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let folder = stores().join("38368ed0");
+    for kind in ["scattered", "sealed"] {
+        let server = open(&folder.join(format!("{kind}.tar.xz"))).await?;
+        check_all(&server, &folder.join(format!("{kind}.json"))).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

@@ -177,7 +177,7 @@ const KEYS: &[Key<JetStream>] = &[
         reload: Reload::Restart("JetStreamRequestQueueLimit", |js| {
             reported_queue_limit(js).to_string()
         }),
-        about: "Queued API requests beyond which more are dropped; 0 applies backpressure instead.",
+        about: "Queued API requests beyond which more are dropped; with 0, [those that wait too long](limits.md#overload) are refused instead.",
         read: |key, value, js, f| js.request_queue_limit = read::queue_limit(f.number(key, value)),
     },
     Key {

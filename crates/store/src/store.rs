@@ -191,11 +191,7 @@ impl Store {
             disk,
             streams_dir: root.join("streams"),
             journal: Arc::new(journal),
-            worker: if is_stepped {
-                Worker::inline()
-            } else {
-                Worker::start()?
-            },
+            worker: is_stepped.then(Worker::inline).map_or_else(Worker::start, Ok)?,
             pool: Arc::new(SegmentContext::new(vault, Arc::clone(&damage))),
             damage,
             counters: Counters::default(),
@@ -501,13 +497,17 @@ impl Store {
     /// Limits the background verification of stored messages to this many bytes per second, and to a quarter of that
     /// while entries are being appended. 0, the default, is unlimited.
     pub fn set_verify_rate(&self, bytes_per_second: u64) {
-        self.context.verify_pace.lock().rate = bytes_per_second.try_into().ok();
+        self.context
+            .verify_pace
+            .lock()
+            .set_rate(bytes_per_second.try_into().ok());
     }
 
     /// Returns the streams that should run their upkeep soon, regardless of their own schedule.
     #[must_use]
     pub fn upkeep_request(&self) -> UpkeepRequest {
-        if self.context.journal.is_full() || self.context.memory.is_over() {
+        let has_new_rate = std::mem::take(&mut self.context.verify_pace.lock().has_void_turns);
+        if has_new_rate || self.context.journal.is_full() || self.context.memory.is_over() {
             return UpkeepRequest::All;
         }
         UpkeepRequest::Of(self.context.journal.pinning())

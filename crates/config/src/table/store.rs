@@ -12,7 +12,7 @@ pub(crate) static TOP: Section<Option<u64>> = Section {
         default: "64MB",
         example: "16MB",
         reload: Reload::Live,
-        about: "Bytes per second that the [background verification](durability.md#background-verification) may read.",
+        about: "Bytes per second that the [background verification](durability.md#background-verification) may read; at least `1MB`.",
         read: |key, value, rate, f| match f.storage(key, value).map(u64::try_from) {
             Some(Ok(bytes @ RATE_MIN..)) => *rate = Some(bytes),
             Some(_) => f.error(value, format!("{key} must be at least 1MB")),

@@ -138,12 +138,17 @@ impl StreamLog {
         self.subjects.count_prefix(filter.literal_prefix()).ok()
     }
 
-    /// Rebuilds the subject index from all messages. Slow, and only needed after damage.
+    /// Reports that the subject index is corrupt, and rebuilds it.
     pub(super) fn rebuild_subject_index(&mut self) {
         self.context.damage.warn(format!(
             "group {}: the subject index is corrupt and is being rebuilt",
             self.group
         ));
+        self.recount_subjects();
+    }
+
+    /// Rebuilds the subject index from all messages. Slow, and only needed after damage.
+    pub(super) fn recount_subjects(&mut self) {
         self.subjects.reset(&self.worker);
         if self.index_messages().is_err() {
             // The index could not be read right after it was written.

@@ -129,7 +129,7 @@ impl StreamLog {
             from = message.seq().next();
         }
         self.state.bytes = bytes;
-        self.rebuild_subject_index();
+        self.recount_subjects();
     }
 
     /// Truncates segments after `last` and drops their jobs.

@@ -12,7 +12,9 @@ const BUSY_DIVISOR: i64 = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     /// Bytes per second; `None` is unlimited.
-    pub(crate) rate: Option<NonZeroU64>,
+    pub(super) rate: Option<NonZeroU64>,
+    /// Whether streams may be asleep until turns of an earlier rate.
+    pub(crate) has_void_turns: bool,
     /// When the last turn ends, wall clock nanoseconds.
     free_ns: i64,
     /// The time and the journal's position at the last request.
@@ -20,6 +22,17 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
+    /// A change voids the turns that were handed out.
+    pub(crate) fn set_rate(&mut self, rate: Option<NonZeroU64>) {
+        if rate != self.rate {
+            *self = Self {
+                rate,
+                has_void_turns: self.has_void_turns || self.last.is_some(),
+                ..Self::default()
+            };
+        }
+    }
+
     /// Returns the time from which `bytes` may be read. `lsn` is the journal's position, which shows whether clients write.
     pub(super) fn reserve(&mut self, bytes: u64, now_ns: i64, lsn: u64) -> i64 {
         let Some(rate) = self.rate else { return now_ns };

@@ -5,6 +5,7 @@
 //! segments that are due, or whose file has been modified since.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub(crate) struct Verify {
     job: Option<(SegmentId, VerifyOutcome)>,
     /// The time from the request for a turn until that turn, wall clock nanoseconds.
     wait: Option<Range<i64>>,
+    /// The store's rate at that request.
+    rate: Option<NonZeroU64>,
     /// Whether new damage was found.
     found_damage: bool,
     /// When the last verification began that was [asked for](StreamLog::request_verification).
@@ -124,17 +127,17 @@ impl StreamLog {
             self.verify.wait = None;
             if std::mem::take(&mut self.verify.found_damage) {
                 // The subject index still counts the lost messages.
-                self.rebuild_subject_index();
+                self.recount_subjects();
             }
             return;
         };
-        let reserve = || {
-            self.context
-                .verify_pace
-                .lock()
-                .reserve(segment.len, now_ns, self.context.journal.synced())
-        };
-        let wait = self.verify.wait.get_or_insert_with(|| now_ns..reserve());
+        let mut pace = self.context.verify_pace.lock();
+        if std::mem::replace(&mut self.verify.rate, pace.rate) != pace.rate {
+            self.verify.wait = None;
+        }
+        let reserve = || now_ns..pace.reserve(segment.len, now_ns, self.context.journal.synced());
+        let wait = self.verify.wait.get_or_insert_with(reserve);
+        drop(pace);
         // A segment is checked while nothing is being written to it.
         let is_written = self.jobs.draining.iter().any(|job| job.segment == segment.id());
         if !wait.contains(&now_ns) && !is_written {

@@ -26,7 +26,7 @@ fn purge(log: &mut dyn MsgStore, filter: &str) {
 }
 
 /// Checks the counts of a stream that has only the messages `seqs`, without reading one.
-fn assert_has(log: &mut dyn MsgStore, seqs: &[u64]) {
+fn assert_has(log: &dyn MsgStore, seqs: &[u64]) {
     let bytes: usize = seqs.iter().map(|seq| 30 + subject(*seq).len() + 64).sum();
     let state = log.state();
     assert_eq!(
@@ -51,7 +51,7 @@ fn a_purge_by_subject_reads_no_messages() {
     purge(log.as_mut(), "orders.2.>");
     purge(log.as_mut(), "orders.3.43");
     let left: Vec<_> = live().filter(|seq| seq % 5 != 2 && seq % 100 != 43).collect();
-    assert_has(log.as_mut(), &left);
+    assert_has(log.as_ref(), &left);
     assert_eq!(log.state().lost_msgs, 0, "no damaged message was read");
     store.shutdown();
 }
@@ -73,7 +73,7 @@ fn lowered_limits_read_no_messages() {
         damage_sealed(folder.path());
         let (store, _group, mut log) = open(folder.path());
         log.set_limits(limits, &mut IgnoreRemoved);
-        assert_has(log.as_mut(), &newest);
+        assert_has(log.as_ref(), &newest);
         assert_eq!(log.state().lost_msgs, 0, "{limits:?} read a damaged message");
         store.shutdown();
     }
@@ -91,7 +91,7 @@ fn an_index_that_was_damaged_after_the_start_is_not_trusted() {
     }
     purge(log.as_mut(), "orders.2.>");
     assert_has(
-        log.as_mut(),
+        log.as_ref(),
         &live().filter(|seq| seq % 5 != 2).collect::<Vec<_>>(),
     );
     store.shutdown();

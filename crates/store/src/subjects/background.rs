@@ -15,14 +15,14 @@ use crate::worker::{Outcome, Worker};
 #[derive(Debug)]
 enum Progress {
     Partial(Box<Merge>),
-    Done(Run),
+    Done(Arc<Run>),
 }
 
 type Merging = Outcome<Result<Progress, SpillError>>;
 
 fn continue_merge(mut merge: Box<Merge>) -> Result<Progress, SpillError> {
     Ok(match merge.step()? {
-        Some(run) => Progress::Done(run),
+        Some(run) => Progress::Done(Arc::new(run)),
         None => Progress::Partial(merge),
     })
 }
@@ -142,8 +142,8 @@ impl Subjects {
     }
 
     /// Replaces the runs in `range` by `run`.
-    fn replace(&mut self, range: Range<usize>, run: Run, worker: &Worker) {
-        let obsolete: Vec<_> = self.runs.splice(range, [Arc::new(run)]).collect();
+    fn replace(&mut self, range: Range<usize>, run: Arc<Run>, worker: &Worker) {
+        let obsolete: Vec<_> = self.runs.splice(range, [run]).collect();
         self.retire_runs(&obsolete, worker);
     }
 
@@ -187,7 +187,7 @@ impl Subjects {
         let _outcome = worker.submit(move || {
             let written = writing.and_then(|w| w.take()).and_then(Result::ok);
             let merged = match merging.and_then(|(_, m)| m.take()) {
-                Some(Ok(Progress::Done(run))) => Some(Arc::new(run)),
+                Some(Ok(Progress::Done(run))) => Some(run),
                 Some(Ok(Progress::Partial(merge))) => {
                     merge.abort();
                     None

@@ -208,7 +208,7 @@ impl Subjects {
         Ok(before)
     }
 
-    /// Counts the removal of message `seq` of `subject`.
+    /// Counts the removal of the ascending messages `seqs` of `subject`.
     pub(crate) fn remove(
         &mut self,
         subject: &[u8],

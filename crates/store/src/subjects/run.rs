@@ -5,9 +5,9 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Damaged;
 use super::block::{self, LayerEntry};
@@ -15,8 +15,7 @@ use super::bloom::fingerprint_of;
 use super::cache::BlockCache;
 use super::footer::Footer;
 use crate::crypto::{Sealer, Vault};
-use crate::disk::is_near_map_limit;
-use crate::disk::{Disk, DiskFile, read_exact};
+use crate::disk::{Disk, DiskFile, is_near_map_limit, read_exact};
 use crate::memory::MemoryBudget;
 
 /// Size at which a block is full.

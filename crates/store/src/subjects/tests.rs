@@ -215,10 +215,15 @@ fn many_subjects_take_little_memory() {
 
 #[test]
 fn a_flipped_bit_is_noticed() {
-    let (disk, worker) = (SimDisk::default(), Worker::start().unwrap());
-    let (mut subjects, model) = many(folder(&disk), &worker);
-    for name in disk.list(Path::new(DIR)).unwrap() {
-        let file = disk.open(&Path::new(DIR).join(name)).unwrap();
+    // Runs are mapped, and a simulated mapping does not show later changes.
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(crate::OsDisk), tempfile::tempdir().unwrap());
+    let (folder, worker) = (
+        RunFolder::new(&disk, dir.path(), MemoryBudget::new(512 * 1024), None),
+        Worker::start().unwrap(),
+    );
+    let (mut subjects, model) = many(folder, &worker);
+    for name in disk.list(dir.path()).unwrap() {
+        let file = disk.open(&dir.path().join(name)).unwrap();
         let at = file.len().unwrap() / 2;
         let mut byte = [0];
         file.read_at(&mut byte, at).unwrap();

@@ -7,7 +7,7 @@ use natterjack_tests::{Outcome, Server, eventually, is_original, run_within, wit
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::outages::{LIMIT, SOON, ask_until, is_done, stream, whole_cluster};
+use super::outages::{LIMIT, SOON, ask_until, is_done, page, position, stream, whole_cluster};
 
 /// Longer than the election timeouts.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -69,12 +69,14 @@ fn requests_behind_a_backlog_are_refused_once_they_are_late() -> Outcome {
             return Ok(());
         }
         let servers = whole_cluster(3).await?;
-        let held = stream(&servers[0], 3).await?;
-        let client = servers[held[0]].client().await?;
+        stream(&servers[0], 3).await?;
+        let meta_leader = &page(&servers[0], "/jsz").await?["meta_cluster"]["leader"];
+        let leader = position(meta_leader.as_str().ok_or("no meta leader")?)?;
+        let client = servers[leader].client().await?;
         let inbox = client.new_inbox();
         let mut responses = client.subscribe(inbox.clone()).await?;
         // Each request for account info waits for the other servers.
-        servers[held[1]].signal(Signal::STOP)?;
+        servers[(leader + 1) % 3].signal(Signal::STOP)?;
         for _ in 0..REQUESTS {
             client
                 .publish_with_reply("$JS.API.INFO", inbox.clone(), "".into())

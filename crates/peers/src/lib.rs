@@ -18,7 +18,6 @@ mod clocks;
 mod cluster_id;
 mod connect;
 mod directory;
-mod election_clock;
 mod error;
 mod frames;
 mod heartbeat_requests;
@@ -141,7 +140,7 @@ pub struct Peers {
     claims: Mutex<cluster_id::Claims>,
     clocks: Mutex<clocks::Clocks>,
     started: Instant,
-    election_clock: Mutex<election_clock::ElectionClock>,
+    election_clock: Mutex<scheduler::election_clock::ElectionClock>,
     /// Address of the dedicated raft port. Without one, peers use the route and gateway ports.
     listen_address: Option<SocketAddr>,
     is_disk_full: AtomicBool,
@@ -491,7 +490,7 @@ impl Peers {
         self.started.elapsed()
     }
 
-    /// The same by the [`election_clock`], which leaves out this server's stalls.
+    /// The same by the [`scheduler::election_clock`], which leaves out this server's stalls.
     fn now(&self) -> Duration {
         self.election_clock.lock().now(self.uptime())
     }

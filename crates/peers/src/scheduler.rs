@@ -4,6 +4,7 @@
 //! Visiting thousands of idle groups would take a tenth of a core, so they *sleep*. A raft call wakes its group, a change
 //! in a server's claims wakes the groups concerned, and a change in its liveness wakes all. A slow sweep finds the rest.
 
+pub(super) mod election_clock;
 mod groups;
 
 use std::sync::Arc;

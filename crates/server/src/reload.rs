@@ -98,10 +98,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
-    lines.extend((previous.consumer_policies != policies).then(|| "Reloaded: consumer_policies".to_owned()));
-    lines.extend(
-        (previous.store_verify_rate != verify_rate).then(|| "Reloaded: store_verify_rate".to_owned()),
-    );
+    let reloaded = |key: &str| format!("Reloaded: {key}");
+    lines.extend((previous.consumer_policies != policies).then(|| reloaded("consumer_policies")));
+    lines.extend((previous.store_verify_rate != verify_rate).then(|| reloaded("store_verify_rate")));
     configure_log(updated.logging.clone(), presentation.clone()).await?;
     let digest = updated.config_digest.clone();
     prepare_tls(broker, &tls);
@@ -142,11 +141,16 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     if jetstream_toggled {
         server.jetstream_host.restart().await;
     }
-    revalidate_connections(broker);
-    if let Some(mqtt) = server.mqtt.get() {
-        mqtt::review_retained(broker, mqtt, &previous);
-    }
+    revalidate(server, &previous);
     Ok(digest)
+}
+
+/// Checks connections and retained messages against the new configuration.
+fn revalidate(server: &Arc<Server>, previous: &Arc<ActiveConfig>) {
+    revalidate_connections(&server.broker);
+    if let Some(mqtt) = server.mqtt.get() {
+        mqtt::review_retained(&server.broker, mqtt, previous);
+    }
 }
 
 /// Restores each configured port whose new value means the listener that is open: the port that -1 has picked, or -1.

@@ -1,6 +1,8 @@
-//! The queue of API requests. By default [`overload`](super::overload) handles a flood. If a limit is configured
+//! The queue of API requests. By default [`overload`] handles a flood. If a limit is configured
 //! and reached, all queued requests of that kind (info or other) are dropped, and the system account gets an advisory
 //! (jetstream_api.go `apiDispatch`).
+
+pub(super) mod overload;
 
 use std::sync::Arc;
 
@@ -82,7 +84,7 @@ const INFO_PREFIXES: [&str; 8] = [
     "CONSUMER.LIST.",
 ];
 
-pub(super) fn is_info_request(request: &Request) -> bool {
+fn is_info_request(request: &Request) -> bool {
     INFO_PREFIXES
         .iter()
         .any(|prefix| request.suffix.starts_with(prefix))

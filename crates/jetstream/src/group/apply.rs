@@ -95,6 +95,11 @@ impl StreamGroup {
                 self.stream.republish(record, previous, fx);
             }
         }
+        self.report_displaced(batch, &removed, now, fx);
+    }
+
+    /// Tells the consumers about the messages that limits and rollups have removed for `batch`.
+    fn report_displaced(&mut self, batch: &Batch, removed: &RemovedMessages, now: Now, fx: &mut dyn Effects) {
         let mut rollups: Vec<Rollup<'_>> = Vec::new();
         if removed.records_subjects {
             rollups.extend(batch.records().filter_map(|(_, r)| rollup(r)));
@@ -128,7 +133,7 @@ impl StreamGroup {
             let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1 || removed.is_partial());
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);
         }
-        self.recount_if_partial(&removed, now);
+        self.recount_if_partial(removed, now);
         let first = self.stream.store.state().first_seq;
         for (seq, subject) in rollups {
             self.consumers.on_rolled_up(seq, subject, first, now);

@@ -16,7 +16,7 @@ const OVERLOAD: Duration = Duration::from_secs(3);
 const SLOWDOWN: u32 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct ElectionClock {
+pub(crate) struct ElectionClock {
     /// Real time of the last tick.
     ticked_at: Duration,
     /// The clock's reading at that tick.
@@ -26,7 +26,7 @@ pub(super) struct ElectionClock {
 }
 
 impl ElectionClock {
-    pub(super) fn now(&self, real: Duration) -> Duration {
+    pub(crate) fn now(&self, real: Duration) -> Duration {
         let step = real.saturating_sub(self.ticked_at).min(STEP_MAX);
         self.elapsed
             + if self.is_overloaded() {

@@ -9,9 +9,9 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::clock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::queue::is_info_request;
-use super::{REQUEST_BYTES_MAX, Request};
+use super::is_info_request;
 use crate::account::JsAccount;
+use crate::api::{REQUEST_BYTES_MAX, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Weight of the unanswered requests from which further ones get a deadline. That is about 200 small requests.
@@ -27,7 +27,7 @@ const GATHERS_MAX: usize = 16;
 const LOG_INTERVAL_NS: u64 = 10 * SECOND_NS;
 
 /// How long `request` may wait behind others of the weight `backlog_bytes`; `None` is unlimited.
-pub(super) fn wait_max_ns(request: &Request, backlog_bytes: usize) -> Option<u64> {
+pub(in crate::api) fn wait_max_ns(request: &Request, backlog_bytes: usize) -> Option<u64> {
     if backlog_bytes < BACKLOG_BYTES {
         return None;
     }
@@ -65,7 +65,7 @@ impl Request {
     ///
     /// # Errors
     /// 10008 if its deadline has passed.
-    pub(super) fn check_deadline(&self, account: &JsAccount) -> Result<(), ApiError> {
+    pub(in crate::api) fn check_deadline(&self, account: &JsAccount) -> Result<(), ApiError> {
         let Some(now_ns) = self
             .deadline_ns
             .and_then(|deadline_ns| Some(clock::mono()).filter(|now_ns| *now_ns > deadline_ns))
@@ -91,7 +91,7 @@ impl Request {
     ///
     /// # Errors
     /// As [`Self::check_deadline`].
-    pub(super) async fn wait_to_gather<'a>(
+    pub(in crate::api) async fn wait_to_gather<'a>(
         &self,
         account: &'a JsAccount,
     ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {

@@ -16,6 +16,8 @@ const CONSUMERS_PER_STREAM: usize = 10;
 const MINUTE: Duration = Duration::from_secs(60);
 /// How long an idle server is watched.
 const IDLE: Duration = Duration::from_secs(20);
+/// How long after a restart its CPU time is still counted.
+const SETTLING: Duration = Duration::from_secs(3);
 
 /// The numbers of streams and of consumers.
 pub(super) fn counts(server: &Server, run: &Run) -> (usize, usize) {
@@ -141,12 +143,14 @@ pub(super) fn restart(mut server: Server, run: &mut Run) -> Result<()> {
             sleep(POLL_INTERVAL * 2);
         }
         run.record(
-            format!("CPU seconds per server with {share} of the streams"),
-            server.cpu_us() / 1e6 / float(replicas(&server)),
-        );
-        run.record(
             format!("seconds until healthy with {share} of the streams"),
             since.elapsed().as_secs_f64(),
+        );
+        // Replayed messages go to their segments a second later, which a short start would otherwise leave out.
+        sleep(SETTLING);
+        run.record(
+            format!("CPU seconds per server with {share} of the streams"),
+            server.cpu_us() / 1e6 / float(replicas(&server)),
         );
     }
     Ok(())

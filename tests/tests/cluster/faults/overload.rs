@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, eventually, is_original, run_within, within};
+use natterjack_tests::{Outcome, Server, cluster_with, eventually, is_original, run_within, within};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -68,7 +68,8 @@ fn requests_behind_a_backlog_are_refused_once_they_are_late() -> Outcome {
         if is_original().await? {
             return Ok(());
         }
-        let servers = whole_cluster(3).await?;
+        // The stopped server has to count as online, so that requests wait for it.
+        let servers = cluster_with(3, "", r#"election_timeout: "30s""#).await?;
         stream(&servers[0], 3).await?;
         let meta_leader = &page(&servers[0], "/jsz").await?["meta_cluster"]["leader"];
         let leader = position(meta_leader.as_str().ok_or("no meta leader")?)?;
@@ -76,12 +77,16 @@ fn requests_behind_a_backlog_are_refused_once_they_are_late() -> Outcome {
         let inbox = client.new_inbox();
         let mut responses = client.subscribe(inbox.clone()).await?;
         // Each request for account info waits for the other servers.
-        servers[(leader + 1) % 3].signal(Signal::STOP)?;
+        let stopped = &servers[(leader + 1) % 3];
+        stopped.signal(Signal::STOP)?;
         for _ in 0..REQUESTS {
             client
                 .publish_with_reply("$JS.API.INFO", inbox.clone(), "".into())
                 .await?;
         }
+        // The pause is the fault under test.
+        tokio::time::sleep(PAUSE).await;
+        stopped.signal(Signal::CONT)?;
         let mut refused = 0;
         for _ in 0..REQUESTS {
             let response = within("a response", SOON, async { Ok(responses.next().await) }).await?;
@@ -89,7 +94,7 @@ fn requests_behind_a_backlog_are_refused_once_they_are_late() -> Outcome {
             refused += usize::from(response["error"]["err_code"] == json!(10008));
         }
         assert!((1..REQUESTS).contains(&refused), "{refused} were refused");
-        assert!(count(&servers, "JetStream API of account 'A' is overloaded")? > 0);
+        assert!(count(&servers, "JetStream API of account '$G' is overloaded")? > 0);
         ask_until(&client, "INFO", &Value::Null, is_done).await.map(drop)
     })
 }

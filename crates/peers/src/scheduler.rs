@@ -24,7 +24,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_TICKS: u64 = 5;
 /// Maximum number of sleeping groups that a tick visits.
 const SWEPT_MAX: usize = 16;
-/// How long the leader of a sleeping group counts as alive. Any doubt wakes the group before that.
+/// How long the leader of a sleeping group counts as alive. A change in liveness wakes the group earlier.
 const SLEEPING_LEADER_ALIVE: Duration = Duration::from_secs(3600);
 /// The meta group's elections never wait for those of other groups.
 const META_GROUP_ID: u64 = 0;

@@ -1,4 +1,4 @@
-//! A stream for each tenant: what it costs to create them, to write to them now and then, to keep them, and to restart.
+//! Measures thousands of streams: creation, occasional publishes, idle load and restart.
 
 use std::ops::Range;
 use std::thread::sleep;

@@ -83,7 +83,7 @@ pub(super) struct Request {
     origin_cluster: Option<String>,
     /// Counts the request against the API queue's limit for as long as any task holds a copy.
     claim: Option<Arc<ByteReservation>>,
-    /// Monotonic time after which it is [refused](overload) instead of started.
+    /// Monotonic deadline. A request that has not started by then is [refused](overload).
     deadline_ns: Option<u64>,
 }
 

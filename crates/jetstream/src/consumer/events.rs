@@ -66,7 +66,7 @@ impl Consumers {
         }
     }
 
-    /// The ascending sequences for which [`Self::on_removed`] does more than to count.
+    /// The sequences for which a consumer has state, such as pending acks, in ascending order.
     pub(crate) fn tracked_seqs(&self) -> Vec<u64> {
         let mut seqs = Vec::new();
         for consumer in self

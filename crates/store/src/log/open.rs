@@ -355,7 +355,7 @@ impl StreamLog {
             let restored = self.subjects.restore(&indexes.subjects);
             let Err(path) = restored else {
                 self.load_ttls(&indexes.ttl_pages);
-                // Damage rarely comes alone.
+                // Known damage makes more likely, so verify all segments.
                 if !checkpoint.lost.is_empty() || self.context.damage.has_unrepaired() {
                     self.set_verified(Verified::No);
                 }

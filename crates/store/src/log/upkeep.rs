@@ -89,7 +89,7 @@ impl StreamLog {
         is_due && now_ns >= self.jobs.checkpoint_retry_ns
     }
 
-    /// Whether the next checkpoint removes enough files to be made early.
+    /// Whether enough obsolete segments await deletion to justify an early checkpoint.
     const fn frees_space(&self) -> bool {
         self.jobs.garbage_bytes >= COMPACT_BYTES_MIN
     }

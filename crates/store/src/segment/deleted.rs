@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::codec::{Decoder, Encoder};
 
-/// Number of runs up to which a set is stored as runs, which all versions read.
+/// Sets with at most this many ranges stay run-length encoded, which earlier versions can read.
 const RUNS_MAX: usize = 4096;
 /// Slot numbers have 32 bits.
 const SLOTS_MAX: usize = u32::MAX as usize;

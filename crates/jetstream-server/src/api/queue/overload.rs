@@ -1,4 +1,4 @@
-//! Keeps a flood of API requests from outlasting itself. Each account has a queue of its own, so it delays only itself.
+//! Load shedding for the JetStream API. Each account has its own queue, so a flood delays only that account.
 //!
 //! A request that arrives behind many others gets a deadline, and is refused unless it is started by then. Otherwise the
 //! server would work for minutes on requests whose clients have given up, and the later ones would time out as well.
@@ -14,11 +14,11 @@ use crate::account::JsAccount;
 use crate::api::{REQUEST_BYTES_MAX, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Weight of the unanswered requests from which further ones get a deadline. That is about 200 small requests.
+/// Backlog size at which new requests get a deadline: about 200 small requests.
 const BACKLOG_BYTES: usize = 64 * 1024;
-/// Longest wait of a change. Official clients time out after 5 s.
+/// Longest queue time of a mutating request. Official clients time out after 5 s.
 const CHANGE_WAIT_NS: u64 = 4 * SECOND_NS;
-/// Longest wait of an info request, which is cheap to repeat.
+/// Longest queue time of an info request, which is cheap to repeat.
 const INFO_WAIT_NS: u64 = 2 * SECOND_NS;
 /// Longest wait in a queue that is nearly full, since more requests wait in the sockets.
 const FULL_WAIT_NS: u64 = SECOND_NS;

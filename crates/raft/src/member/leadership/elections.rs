@@ -215,7 +215,7 @@ impl Elections {
         }
     }
 
-    /// Records that the time since the last decision was no pause of this process, however long it was.
+    /// Resets pause detection, so that the time for which an idle group was not polled does not count as a process pause.
     #[doc(hidden)]
     pub const fn on_wake(&mut self, now: Duration) {
         self.last_poll = Some(now);

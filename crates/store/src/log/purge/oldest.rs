@@ -87,7 +87,7 @@ impl StreamLog {
         };
         removal.run();
         let (count, first) = (removal.done.messages, self.state.first_seq);
-        // Only now, since this reads the time of the first message.
+        // Advance the first sequence once at the end, since that reads a message for its timestamp.
         if count > 0 && self.next_live(first) != Some(first) {
             self.advance_first(first);
         }

@@ -13,7 +13,7 @@ const BUSY_DIVISOR: i64 = 4;
 pub(crate) struct Pace {
     /// Bytes per second; `None` is unlimited.
     pub(super) rate: Option<NonZeroU64>,
-    /// Whether streams may be asleep until turns of an earlier rate.
+    /// Whether streams must be woken, because they were scheduled at the previous rate.
     pub(crate) has_void_turns: bool,
     /// When the last turn ends, wall clock nanoseconds.
     free_ns: i64,
@@ -22,7 +22,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// A change voids the turns that were handed out.
+    /// Sets the rate. A change cancels all reservations.
     pub(crate) fn set_rate(&mut self, rate: Option<NonZeroU64>) {
         if rate != self.rate {
             *self = Self {

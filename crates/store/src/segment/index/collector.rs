@@ -58,7 +58,7 @@ fn narrow(n: usize) -> u32 {
 }
 
 impl SubjectCollector {
-    /// Adds the record in `slot` with its size, and if asked with its metadata. Slots must ascend.
+    /// Adds the subject and size of the record in `slot`, and its metadata if `with_meta` is set. Slots must ascend.
     pub(crate) fn add_record(&mut self, record: RecordView<'_>, slot: u32, with_meta: bool) {
         let entry = self.add(record.subject(), slot);
         self.sizes.push(RecordSize::of(record));

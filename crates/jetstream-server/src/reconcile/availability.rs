@@ -12,7 +12,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use natterjack_cluster::meta::META;
 use natterjack_jetstream::meta::Assigned;
@@ -172,7 +171,7 @@ impl ClusterNode {
             meta: Some(MetaAvailability {
                 is_leader: has_quorum && status.leads,
                 has_leader: has_quorum && (status.leads || servers.is_led_elsewhere(META)),
-                elections_won: self.monitor.meta_elections_won.load(Ordering::Relaxed),
+                elections_won: self.monitor.count_meta_elections(&self.meta),
             }),
             servers: members
                 .map(|id| (servers.name(id), servers.online.contains(&id)))

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use natterjack_cluster::Node as _;
@@ -26,9 +26,14 @@ use crate::meta::group::MetaGroup;
 pub(crate) struct Monitor {
     /// The meta leader at the last poll.
     last_leader: Mutex<Option<ServerId>>,
-    /// The last term in which this server led the meta group. `meta_elections_won` counts those terms.
-    last_led_term: AtomicU64,
-    pub(super) meta_elections_won: AtomicU64,
+    led_terms: Mutex<LedTerms>,
+}
+
+/// The terms in which this server has led the meta group.
+#[derive(Debug, Default)]
+struct LedTerms {
+    last: u64,
+    count: u64,
 }
 
 impl Monitor {
@@ -46,7 +51,7 @@ impl Monitor {
         if let Some(leader) = self.take_new_leader(&node.meta) {
             advisories::meta_elected(node, &jetstream, leader);
         }
-        self.count_meta_election(&node.meta);
+        self.count_meta_elections(&node.meta);
         node.meta.track_leader();
         Self::check_quorums(node).await;
         Self::disable_if_removed(node);
@@ -125,11 +130,15 @@ impl Monitor {
         }
     }
 
-    fn count_meta_election(&self, meta: &MetaGroup) {
+    /// Counts the current term if this server leads it, and returns the number of terms that it has led.
+    pub(super) fn count_meta_elections(&self, meta: &MetaGroup) -> u64 {
         let status = meta.status();
-        if status.leads && self.last_led_term.swap(status.term, Ordering::Relaxed) != status.term {
-            self.meta_elections_won.fetch_add(1, Ordering::Relaxed);
+        let mut led = self.led_terms.lock();
+        if status.leads && led.last != status.term {
+            led.last = status.term;
+            led.count += 1;
         }
+        led.count
     }
 
     /// Returns the meta leader if it has changed since the last call.

@@ -51,6 +51,28 @@ fn the_gateway_port_is_bound_before_a_route_announces_it() -> Outcome {
 }
 
 #[test]
+fn a_stopping_server_leaves_other_clusters_the_addresses_of_its_own() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers =
+            clusters(&[(None, "a1", "A"), (None, "a2", "A"), (None, "b1", "B")], "", "").await?;
+        let is_linked = async |server: &Server, kind: &str, count: usize| {
+            eventually(kind, SOON, || async {
+                let links = &page(server, "/gatewayz").await?[kind]["A"];
+                Ok(
+                    (links.as_array().map_or(usize::from(links.is_object()), Vec::len) == count)
+                        .then_some(()),
+                )
+            })
+            .await
+        };
+        is_linked(&servers[2], "inbound_gateways", 2).await?;
+        servers[0].terminate().await?;
+        is_linked(&servers[2], "inbound_gateways", 1).await?;
+        is_linked(&servers[2], "outbound_gateways", 1).await
+    })
+}
+
+#[test]
 fn pulls_and_direct_gets_without_a_target_have_no_responders_across_gateways() -> Outcome {
     run_within(LIMIT, async {
         let servers = clusters(&[(None, "a1", "A"), (None, "b1", "B")], JETSTREAM, "").await?;

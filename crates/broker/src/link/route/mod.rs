@@ -492,9 +492,15 @@ impl Cluster {
             }
         }
         self.changed.notify_waiters();
-        if was_last {
+        // The other server has not left if this one is stopping. Announcing that would make gateways, leaf nodes and clients
+        // forget the address that they need next.
+        if was_last && route.conn.state.lock().reason != Some(CloseReason::ServerShutdown) {
             if let Some(gateways) = broker.gateways.get() {
                 gateways.set_local_url(broker, &route.remote_id, None);
+                // A new route to that server may have announced its address just before.
+                if let Some(info) = self.info_of(&route.remote_id) {
+                    gateways.set_local_url(broker, &route.remote_id, Some(&info.gateway_url));
+                }
             }
             broker.notify_cluster_change();
         }

@@ -20,7 +20,7 @@ use super::{jwt_store, sync};
 use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
-use crate::router::sub::Service;
+use crate::router::sub::{Service, Target};
 use crate::system::request::Request;
 
 /// Maximum number of accounts in one fetch, which follows imports.
@@ -179,7 +179,7 @@ fn start(broker: &Arc<Broker>, key: &str, requester: Requester, is_shared: bool)
     let has_source = match broker.operator.resolver.get()? {
         Resolver::Url(_) => true,
         Resolver::Full(_) | Resolver::Cache(_) => {
-            lookup_targets(broker).count > 0 || stored(broker, key).is_some()
+            lookup_targets(broker, key).count > 0 || stored(broker, key).is_some()
         }
         _ => false,
     };
@@ -215,16 +215,28 @@ fn start(broker: &Arc<Broker>, key: &str, requester: Requester, is_shared: bool)
     Some(handle)
 }
 
-/// The servers that can answer a lookup.
+/// Who can answer a lookup.
 struct LookupTargets {
-    /// Members of the cluster, plus one for each hub of the system account and each gateway.
+    /// Members of the cluster, plus one for each hub of the system account, each gateway, and a local client that listens.
     count: usize,
     /// Whether there may be more, behind these hubs and gateways.
     may_be_more: bool,
 }
 
-fn lookup_targets(broker: &Broker) -> LookupTargets {
+fn lookup_subject(key: &str) -> String {
+    format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP")
+}
+
+fn lookup_targets(broker: &Broker, key: &str) -> LookupTargets {
     let system = broker.accounts.get(broker.system_account());
+    let is_served = system.as_ref().is_some_and(|system| {
+        let found = system.sublist.read().matches(lookup_subject(key).as_bytes());
+        let mut subs = found
+            .plain
+            .iter()
+            .chain(found.queues.iter().flat_map(|queue| &queue.members));
+        subs.any(|sub| matches!(sub.0.target, Target::Client(..)))
+    });
     let links = system.map(|system| system.leafs.all()).unwrap_or_default();
     let hubs = links.iter().filter(|link| link.is_spoke).count();
     let clusters = hubs
@@ -233,7 +245,9 @@ fn lookup_targets(broker: &Broker) -> LookupTargets {
             .get()
             .map_or(0, |gateways| gateways.outbound().len());
     LookupTargets {
-        count: clusters + broker.cluster.get().map_or(0, |cluster| cluster.remotes()),
+        count: clusters
+            + usize::from(is_served)
+            + broker.cluster.get().map_or(0, |cluster| cluster.remotes()),
         may_be_more: clusters > 0,
     }
 }
@@ -348,10 +362,10 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, FetchError> 
         .ok_or(FetchError::NotFound)?;
     let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
     let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
-    let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
+    let subject = lookup_subject(key);
     let handler = Arc::new(ResponseHandler(sender));
     let _request = Request::send(broker, &system, subject.as_bytes(), b"", &inbox, handler);
-    let targets = lookup_targets(broker);
+    let targets = lookup_targets(broker, key);
     let mut remaining = targets.count;
     loop {
         let response = match remaining {

@@ -243,3 +243,30 @@ fn a_cache_fetches_an_account_from_another_cluster() -> Outcome {
         .await
     })
 }
+
+#[test]
+fn a_cache_asks_a_local_account_service() -> Outcome {
+    run(async {
+        let (operator, account, folder) = (Operator::default(), KeyPair::new_account(), tempfile::tempdir()?);
+        let resolver = format!("{{ type: cache, dir: {:?} }}", folder.path());
+        let server = Server::with_config(&operator.config(&[])?.replace("MEMORY", &resolver)).await?;
+        let service = connect(&server, &operator.administrator()?).await?;
+        let mut lookups = service
+            .queue_subscribe("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP", "q".into())
+            .await?;
+        natterjack_tests::settled(&service).await?;
+        let (claims, user) = (
+            operator.account(&account, json!({}))?,
+            credentials(&account, json!({}))?,
+        );
+        let answer = async {
+            let lookup = futures_util::StreamExt::next(&mut lookups)
+                .await
+                .ok_or("closed")?;
+            Ok(service
+                .publish(lookup.reply.ok_or("no reply subject")?, claims.into())
+                .await?)
+        };
+        tokio::try_join!(connect(&server, &user), answer).map(drop)
+    })
+}

@@ -13,10 +13,11 @@ use crate::step::{Action, Message, Step, abridge};
 const SUBJECTS: &str = include_str!("../../crates/jsapi/src/api/subjects.rs");
 const SYSTEM_API: &str = include_str!("../../crates/jetstream-server/src/api/cluster/system.rs");
 /// The files that declare the names of headers and of metadata keys.
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 7] = [
     include_str!("../../crates/jsapi/src/headers.rs"),
     include_str!("../../crates/jsapi/src/extensions/mod.rs"),
     include_str!("../../crates/jsapi/src/extensions/dead_letter.rs"),
+    include_str!("../../crates/jsapi/src/extensions/incoming.rs"),
     include_str!("../../crates/jsapi/src/extensions/publish_limits.rs"),
     include_str!("../../crates/jetstream/src/source/external.rs"),
     include_str!("../../crates/broker/src/router/trace/request.rs"),

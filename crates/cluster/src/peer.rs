@@ -16,6 +16,8 @@ pub const LEVEL_CONSUMER_SETTINGS: u32 = 4;
 pub const LEVEL_REPAIR: u32 = 5;
 /// The protocol level from which consumers record their workers, locks and redriven messages.
 pub const LEVEL_WORKERS: u32 = 6;
+/// The protocol level that introduced incoming streams, to which earlier versions would apply limits.
+pub const LEVEL_INCOMING: u32 = 7;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

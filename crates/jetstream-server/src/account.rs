@@ -23,6 +23,7 @@ use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_jetstream::source::SourcingStream;
 use natterjack_jetstream::usage::{Charge, Usage};
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
+use natterjack_jsapi::extensions::incoming;
 use natterjack_jsapi::request::Template;
 use natterjack_jsapi::stream::{Storage, StreamConfig, StreamInfo};
 use natterjack_jsapi::versioning::API_LEVEL;
@@ -331,7 +332,7 @@ impl JsAccount {
         Assignment {
             account: self.account.name.to_string(),
             group,
-            created: clock::wall(),
+            created: incoming::created(&config).unwrap_or_else(clock::wall),
             config,
             template: template.to_owned(),
         }

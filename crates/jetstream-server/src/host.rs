@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -11,6 +12,7 @@ use natterjack_broker::broker::Broker;
 use natterjack_broker::system;
 use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_config::Options;
+use natterjack_jsapi::{ApiError, errors};
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
 
@@ -27,6 +29,8 @@ pub struct Host {
     /// The storage directory that was chosen for lack of a `store_dir`. A reload must not choose another.
     pub(crate) default_folder: OnceLock<PathBuf>,
     pub(crate) restores: Restores,
+    /// Whether this is the `import` command, which may open the store of an unfinished import.
+    pub is_import: AtomicBool,
     peers: OnceLock<Arc<Peers>>,
     jetstream: ArcSwapOption<JetStream>,
     /// Whether JetStream has been shut down permanently; locked during that shutdown.
@@ -40,6 +44,7 @@ impl Host {
             timings: Timings::default(),
             default_folder: OnceLock::new(),
             restores: Restores::default(),
+            is_import: AtomicBool::new(false),
             peers: OnceLock::new(),
             jetstream: ArcSwapOption::empty(),
             is_shut_down: tokio::sync::Mutex::default(),
@@ -101,6 +106,15 @@ impl Host {
                 .any(|peer| peer.id == id && peer.level >= LEVEL_WORKERS)
         };
         members.into_iter().all(is_upgraded) && self.server_before(LEVEL_WORKERS).is_none()
+    }
+
+    /// Refuses a request that needs protocol `level` while a member of the cluster runs an earlier version.
+    pub(crate) fn require_level(&self, level: u32) -> Result<(), ApiError> {
+        self.server_before(level).map_or(Ok(()), |server| {
+            Err(errors::stream_general(format_args!(
+                "not available until the server {server:?} is upgraded"
+            )))
+        })
     }
 
     /// The name of a member of the cluster that runs a version below protocol `level`.

@@ -37,8 +37,8 @@ pub use command::Command;
 pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
-    Admitted, ConsumerView, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer, Outcome,
-    Proposal, StreamGroup, Ticket, check_form, pack_messages,
+    Admitted, ConsumerView, FillWait, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer,
+    Outcome, Proposal, StreamGroup, Ticket, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
 

@@ -18,7 +18,7 @@ use crate::filestore::{ConsumerMeta, ConsumerState};
 use crate::group::{check_consumer_count, check_work_queue_overlap, consumer_limits};
 
 /// Headers that a server may have added to a message of `max_payload`, as to a sourced one or a dead letter, bytes.
-const ADDED_HEADER_BYTES: usize = 8 * 1024;
+pub(crate) const ADDED_HEADER_BYTES: usize = 8 * 1024;
 /// Total size of an archive's entries other than messages, bytes. Consumers are held in memory until the end.
 const METADATA_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// What each such entry counts at least, bytes.

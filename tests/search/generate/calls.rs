@@ -34,6 +34,7 @@ const CALLS: &[Call] = &[
     call("STREAM.INFO.{S}", "StreamInfoRequest", r#"{"subjects_filter":">","deleted_details":true}"#, 4),
     call("STREAM.DELETE.{S}", "", "", 1),
     call("STREAM.PURGE.{S}", "Purge", "{}", 8),
+    call("STREAM.FILL.{S}", "Fill", r#"{"after":4,"last_seq":9}"#, 1),
     call("STREAM.MSG.GET.{S}", "MsgGet", r#"{"seq":2}"#, 5),
     call("STREAM.MSG.DELETE.{S}", "MsgDelete", r#"{"seq":2}"#, 4),
     call("STREAM.SNAPSHOT.{S}", "Snapshot", r#"{"deliver_subject":"out.snapshot"}"#, 3),
@@ -183,6 +184,37 @@ impl Generator {
             self.pull();
         }
         self.set_up("STREAM.DELETE.{S}", &Value::Null);
+        self.set_up_stream();
+    }
+
+    /// Creates the stream as an incoming one, fills it between other calls, and opens it.
+    pub(super) fn incoming_stream(&mut self) {
+        self.set_up("STREAM.DELETE.{S}", &Value::Null);
+        let config = self.stream_config();
+        let mut incoming = config.clone();
+        incoming["metadata"] =
+            json!({"natterjack.incoming": "2020-01-01T00:00:00Z", "natterjack.source_positions": "2,9"});
+        self.set_up("STREAM.CREATE.{S}", &incoming);
+        self.set_up_consumer();
+        let (subject, consumer) = (self.values.expand("{s}.a.1"), self.values.expand("{c}"));
+        let message = |seq: u64| json!({"subject": subject, "seq": seq, "data": "eA==", "time": "2020-01-01T00:00:00Z"});
+        let all = json!({"first": 0, "last": 9000});
+        for mut body in [
+            json!({"after": 0, "part": "eA=="}),
+            json!({"after": 0, "offset": 1, "messages": ([2, 3, 9, 5000].map(message)), "digest": all}),
+            json!({"after": 5000, "first_seq": 3, "remove": [{"first": 4, "last": 9}]}),
+            json!({"after": 5000, "positions": [{"consumer": consumer, "after": 5000, "rewind": 1}]}),
+            json!({"after": 5000, "last_seq": 5001, "messages": [message(5001)]}),
+        ] {
+            self.values.vary(&mut body, "Fill");
+            let message = self.request("STREAM.FILL.{S}", &body);
+            self.push("STREAM.FILL.{S}", Action::Send(message));
+            if self.values.chance(20) {
+                self.listed_call();
+            }
+        }
+        self.set_up("STREAM.UPDATE.{S}", &config);
+        self.pull();
         self.set_up_stream();
     }
 

@@ -17,7 +17,7 @@ struct Extension {
     needs: &'static [&'static str],
 }
 
-const EXTENSIONS: [Extension; 11] = [
+const EXTENSIONS: [Extension; 12] = [
     // A template's streams are named after the subjects that are published to later.
     Extension {
         tail: "STREAM.TEMPLATE.CREATE.*",
@@ -43,6 +43,12 @@ const EXTENSIONS: [Extension; 11] = [
         tail: "CONSUMER.EXPLAIN.*.*",
         name: "EXPLAIN",
         needs: &["CONSUMER.INFO.*.*"],
+    },
+    // Like a restore, it stores messages with any subject, sequence and time.
+    Extension {
+        tail: "STREAM.FILL.*",
+        name: "FILL",
+        needs: &["STREAM.RESTORE.*"],
     },
     // Whoever may update a stream can also get any message into it.
     Extension {

@@ -58,7 +58,8 @@ pub(super) fn record_response(outbox: &mut Outbox, account: &JsAccount, request:
     }
     let exchange = Exchange {
         suffix: &request.suffix,
-        body: &request.body,
+        // A fill holds stored messages, which subscribers to advisories may have no right to read.
+        body: if request.is_fill() { &[] } else { &request.body },
         response,
     };
     publish(outbox, &exchange, |o| {

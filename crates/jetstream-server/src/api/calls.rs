@@ -2,10 +2,39 @@
 
 pub(super) use natterjack_cluster::api::stream_of;
 use natterjack_jsapi::consumer::CreateRequest;
+use natterjack_jsapi::extensions::incoming::FILL;
+use natterjack_jsapi::extensions::redrive::{REDRIVE, UNBLOCK};
 use natterjack_jsapi::request::Pause;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::Request;
+
+/// Parses the subject of an API call. [`ApiCall`] is closed, so each later call counts as one that goes to the same server:
+/// STREAM.FILL as STREAM.PURGE, and the calls about dead letters as CONSUMER.INFO.
+pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
+    let names_of = |call| suffix.strip_prefix(call)?.strip_prefix('.');
+    ApiCall::parse(suffix).or_else(|| {
+        if let Some(stream) = names_of(FILL) {
+            return (!stream.contains('.')).then_some(ApiCall::StreamPurge { stream });
+        }
+        let (stream, consumer) = [REDRIVE, UNBLOCK]
+            .into_iter()
+            .find_map(names_of)?
+            .split_once('.')?;
+        (!consumer.contains('.')).then_some(ApiCall::ConsumerInfo { stream, consumer })
+    })
+}
+
+/// The type of the response, if `suffix` is a call that [`ApiCall`] lacks.
+pub(super) fn response_kind(suffix: &str) -> Option<&'static str> {
+    let calls = [
+        (FILL, "stream_fill_response"),
+        (REDRIVE, "stream_redrive_response"),
+        (UNBLOCK, "consumer_unblock_response"),
+    ];
+    let found = calls.iter().find(|(call, _)| suffix.starts_with(call));
+    found.map(|(_, kind)| *kind)
+}
 
 /// Whether `call` needs clustered mode.
 pub(super) const fn is_clustered_only(call: &ApiCall<'_>) -> bool {
@@ -91,7 +120,7 @@ pub(super) fn check_body(request: &Request, call: &ApiCall<'_>) -> Result<(), Ap
     let must_be_empty = matches!(
         call,
         ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. }
-    ) && super::redrive::response_kind(&request.suffix).is_none();
+    ) && response_kind(&request.suffix).is_none();
     let needs_body = matches!(
         call,
         ApiCall::StreamMsgGet { .. } | ApiCall::StreamMsgDelete { .. }

@@ -21,6 +21,7 @@ pub(super) fn error_for(request: &Request, call: &ApiCall<'_>, strict: bool) -> 
         ApiCall::StreamInfo { .. } => {
             check_parses::<StreamInfoRequest>(request, "JSApiStreamInfoRequest", strict)
         }
+        ApiCall::StreamPurge { .. } if request.is_fill() => Ok(()),
         ApiCall::StreamPurge { .. } => stream::parse_purge(request, strict).map(drop),
         ApiCall::StreamMsgGet { .. } => message::parse_msg_get(request, strict).map(drop),
         ApiCall::StreamMsgDelete { .. } => {

@@ -34,6 +34,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::Service;
 use natterjack_jetstream::has_api_level;
+use natterjack_jsapi::extensions::incoming::FILL;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::mailbox::{ByteReservation, Mailbox};
@@ -88,6 +89,10 @@ pub(super) struct Request {
 }
 
 impl Request {
+    fn is_fill(&self) -> bool {
+        self.suffix.starts_with(FILL)
+    }
+
     /// A request without a reply subject, whose response the caller sends: the forwarding server or the system
     /// account's API.
     fn forwarded(suffix: String, body: Vec<u8>) -> Self {
@@ -237,14 +242,14 @@ impl ApiTask {
     async fn handle(&mut self, request: &Request) {
         if let Err(cause) = catch_async(self.handle_call(request)).await {
             let error = report_panic(&cause);
-            if let Some(call) = redrive::parse_call(&request.suffix) {
+            if let Some(call) = calls::parse_call(&request.suffix) {
                 self.respond_error(request, call.response(), &error);
             }
         }
     }
 
     async fn handle_call(&mut self, request: &Request) {
-        let Some(call) = redrive::parse_call(&request.suffix) else {
+        let Some(call) = calls::parse_call(&request.suffix) else {
             return moves::handle_account_move(&self.account, request).await;
         };
         // As in nats-server. Otherwise a republished message or a publish ack could reset a consumer.

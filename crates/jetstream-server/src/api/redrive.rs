@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_jsapi::extensions::redrive::{
-    QUEUED, REDRIVE, Redrive, Redriven, UNBLOCK, Unblock, Unblocked, WAITING,
+    QUEUED, REDRIVE, Redrive, Redriven, Unblock, Unblocked, WAITING,
 };
-use natterjack_jsapi::subjects::ApiCall;
 use natterjack_jsapi::{ApiError, errors, response};
 use tokio::time::timeout;
 
@@ -18,39 +17,10 @@ use crate::time;
 /// Timeout for the commit. It is shorter than the timeout of a server that has forwarded the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Parses the subject of an API call. The calls of this file count as CONSUMER.INFO, since [`ApiCall`] is closed.
-pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
-    ApiCall::parse(suffix).or_else(|| {
-        let names = [REDRIVE, UNBLOCK]
-            .iter()
-            .find_map(|call| suffix.strip_prefix(call)?.strip_prefix('.'))?;
-        let (stream, consumer) = names
-            .split_once('.')
-            .filter(|(_, consumer)| !consumer.contains('.'))?;
-        Some(ApiCall::ConsumerInfo { stream, consumer })
-    })
-}
-
-/// The type of the response, if `suffix` is a call of this file.
-pub(super) fn response_kind(suffix: &str) -> Option<&'static str> {
-    let calls = [
-        (REDRIVE, "stream_redrive_response"),
-        (UNBLOCK, "consumer_unblock_response"),
-    ];
-    calls
-        .iter()
-        .find(|(call, _)| suffix.starts_with(call))
-        .map(|(_, kind)| *kind)
-}
-
 impl StreamApiRequest {
     /// Changes the consumer. Returns the response, and whether it must wait for the commit.
     fn change_dead_letters(&self, cx: &mut StreamContext, id: u32) -> Result<(Vec<u8>, bool), ApiError> {
-        if let Some(server) = cx.outbox.host.server_before(LEVEL_WORKERS) {
-            return Err(errors::stream_general(format_args!(
-                "not available until the server {server:?} is upgraded"
-            )));
-        }
+        cx.outbox.host.require_level(LEVEL_WORKERS)?;
         let mut out = Vec::new();
         if self.request.suffix.starts_with(REDRIVE) {
             let request: Redrive = self.request.parse("Redrive", true)?;

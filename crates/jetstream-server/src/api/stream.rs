@@ -1,5 +1,7 @@
 //! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
 
+mod fill;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
+
 use natterjack_jsapi::{ApiCall, ApiError, json, response};
 use natterjack_net::spawn::run_blocking;
 
@@ -57,7 +58,7 @@ impl StreamApiRequest {
         Self {
             account: Arc::clone(account),
             request: request.clone(),
-            kind: super::redrive::response_kind(&request.suffix).unwrap_or_else(|| call.response()),
+            kind: super::calls::response_kind(&request.suffix).unwrap_or_else(|| call.response()),
         }
     }
 
@@ -82,6 +83,7 @@ impl StreamApiRequest {
     fn dispatch(self, call: StreamCall, task: &mut StreamTask) {
         let result = match call {
             StreamCall::Info => self.stream_info(&mut task.cx),
+            StreamCall::Purge if self.request.is_fill() => return self.fill(task),
             StreamCall::Purge => return self.purge(task),
             StreamCall::GetMessage => return self.get_message(&mut task.cx),
             StreamCall::DeleteMessage => return self.delete_message(task),

@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_jetstream::source::{Next, PageRequest, is_own_api, removal};
+use natterjack_jetstream::source::{Next, PageRequest, index_name, is_own_api, removal};
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
 use natterjack_net::panics::catch_async;
 use tokio::time::timeout;
@@ -70,10 +71,12 @@ fn delete_consumer_request(
     Some(OriginRequest { request, is_foreign })
 }
 
-/// The origins of `config`, each with whether it is mirrored.
+/// The origins of `config`, each with whether it is mirrored. Those of an incoming stream still serve its original.
 fn origins(config: &StreamConfig) -> impl Iterator<Item = (&StreamSource, bool)> {
     let mirror = config.mirror.iter().map(|origin| (origin, true));
-    mirror.chain(config.sources.iter().map(|origin| (origin, false)))
+    let all = mirror.chain(config.sources.iter().map(|origin| (origin, false)));
+    let is_incoming = is_incoming(config);
+    all.filter(move |_| !is_incoming)
 }
 
 /// Deletes an origin's consumer that the stream has stopped using, unless another of its sources uses it.
@@ -102,8 +105,7 @@ pub(crate) fn start_copying(stream: &Arc<Stream>, account: &JsAccount) {
         return;
     }
     let config = stream.config();
-    let origins = config.mirror.iter().chain(&config.sources);
-    for key in origins.map(natterjack_jetstream::source::index_name) {
+    for key in origins(&config).map(|(origin, _)| index_name(origin)) {
         natterjack_subject::effort::spend(1);
         let Some(account) = account.jetstream.account(&account.account.name) else {
             return;

@@ -13,6 +13,7 @@ use natterjack_broker::router::message::{Routed, no_responders};
 use natterjack_broker::router::sub::{Service, Sub, SubRef, Target};
 use natterjack_jetstream::{Effects as _, has_api_level};
 use natterjack_jsapi::consumer::AckPolicy;
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_net::mailbox::ByteReservation;
 use natterjack_subject::sublist::MatchSet;
@@ -241,7 +242,8 @@ pub(crate) fn update(stream: &Arc<Stream>, account: &Account) {
         follower_subs(stream)
     };
     let config = stream.config();
-    if config.allow_direct && (stream.is_leader() || !stream.is_lagging.load(Ordering::Relaxed)) {
+    let is_current = stream.is_leader() || !stream.is_lagging.load(Ordering::Relaxed);
+    if config.allow_direct && is_current && !is_incoming(&config) {
         desired.extend(direct_get_subs(stream, &stream.name, false));
     }
     // Other servers pick any queue subscriber, so subscribe only while the mirror is caught up.
@@ -262,7 +264,13 @@ pub(super) fn withdraw(stream: &Stream, account: &Account) {
 /// Subscriptions of the stream's leader.
 fn leader_subs(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     let mut desired = ack_and_flow_subs(stream);
-    for subject in &stream.config().subjects {
+    let config = stream.config();
+    let subjects = if is_incoming(&config) {
+        &[]
+    } else {
+        config.subjects.as_slice()
+    };
+    for subject in subjects {
         desired.push(Sub::service(
             subject.as_bytes(),
             Arc::new(IngestService(Arc::clone(stream))),

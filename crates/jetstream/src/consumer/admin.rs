@@ -60,6 +60,13 @@ impl Consumers {
         }
     }
 
+    /// Starts the inactive thresholds again, since no client could use the consumers so far.
+    pub(crate) fn restart_inactivity(&mut self, now: Now) {
+        for consumer in self.slots.values_mut() {
+            consumer.idle_since = consumer.idle_since.map(|_| now.mono_ns);
+        }
+    }
+
     /// Pauses a consumer until `until`, or resumes it.
     pub fn apply_pause(&mut self, id: u32, until: Option<GoTime>, now: Now, fx: &mut dyn Effects) {
         let Some(consumer) = self.get_mut(id) else { return };

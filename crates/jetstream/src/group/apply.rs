@@ -347,7 +347,7 @@ impl StreamGroup {
 
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
         self.end_config_change(&config);
-        let before = self.stream.config.retention;
+        let (before, was_incoming) = (self.stream.config.retention, self.stream.is_incoming);
         let mut removed = self.new_removed();
         self.consumers.clamp_replicas(&config);
         let allows_ttls = config.allow_msg_ttl && !self.stream.config.allow_msg_ttl;
@@ -358,10 +358,15 @@ impl StreamGroup {
             self.stream.late_ttls.search(store, store.state().last_seq);
         }
         self.notify_removed(removed, false, now, fx);
+        if was_incoming && !self.stream.is_incoming {
+            self.payload_parts = Vec::new();
+            self.consumers.restart_inactivity(now);
+        }
         // If retention changed to `interest`, remove the acknowledged messages, or all of them if there are no
         // consumers.
-        let became_interest =
-            self.stream.config.retention == Retention::Interest && before != Retention::Interest;
+        let became_interest = self.stream.config.retention == Retention::Interest
+            && before != Retention::Interest
+            && !self.stream.is_incoming;
         if became_interest && !self.has_consumers() {
             // Replicas may differ in the schedules they know, so the leader decides what is removed.
             if self.stream.schedules.len() == 0 && self.replica.is_none() {
@@ -433,7 +438,7 @@ impl StreamGroup {
 
     /// Like [`Self::release_all`], for the subjects that pass `is_chosen`.
     fn release_where(&mut self, is_chosen: fn(&mut Consumers, &[u8]) -> bool) {
-        if self.stream.config.retention != Retention::Interest {
+        if self.stream.config.retention != Retention::Interest || self.stream.is_incoming {
             return;
         }
         let all = natterjack_subject::FilterSet::all();

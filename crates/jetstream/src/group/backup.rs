@@ -1,5 +1,7 @@
 //! Writes a stream into a backup archive and reads it back.
 
+mod incoming;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -10,6 +12,7 @@ use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::routable::Routable;
 
+pub use self::incoming::FillWait;
 use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;
@@ -25,6 +28,10 @@ const PACK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Latest time stamp of a restored message: in the year 2116, so that ages and TTLs can be added to it.
 const TS_NS_MAX: i64 = 1 << 62;
+
+fn invalid_archive() -> ApiError {
+    errors::stream_restore("archive: invalid archive stream")
+}
 
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
 /// more.
@@ -78,17 +85,22 @@ impl StreamGroup {
     /// # Errors
     /// If the message is invalid, its sequence is not above the previous one, or the account or the server is full.
     pub fn unpack_message(&mut self, entry: &Entry) -> Result<(), ApiError> {
-        let bad = || errors::stream_restore("archive: invalid archive stream");
-        let last = self.stream.overlay.last_seq;
-        let (seq, ts_ns) = (Seq(entry.seq), entry.ts_ns.clamp(0, TS_NS_MAX));
-        if seq <= last {
+        let seq = Seq(entry.seq);
+        if seq <= self.stream.overlay.last_seq {
             return Err(errors::stream_restore(format_args!(
                 "message sequence {seq} out of order"
             )));
         }
         if seq > Seq::LIMIT || Routable::literal(&entry.name).is_err() {
-            return Err(bad());
+            return Err(invalid_archive());
         }
+        self.append_restored(entry)
+    }
+
+    /// Stores a message whose sequence and subject were checked, and skips the sequences before it.
+    fn append_restored(&mut self, entry: &Entry) -> Result<(), ApiError> {
+        let last = self.stream.overlay.last_seq;
+        let (seq, ts_ns) = (Seq(entry.seq), entry.ts_ns.clamp(0, TS_NS_MAX));
         // Unlike a publish, a restore never exceeds the server's limit, which would refuse the other accounts.
         let storage = self.stream.config().storage;
         if stored_bytes(storage, entry) > self.stream.charge.room() {
@@ -108,7 +120,7 @@ impl StreamGroup {
             ttl_s,
         };
         if !self.batch.push(&record) {
-            return Err(bad());
+            return Err(invalid_archive());
         }
         if record_flags & flags::MSG_ID != 0
             && let Some(id) = crate::stream::value(&entry.headers, natterjack_jsapi::headers::MSG_ID)

@@ -162,6 +162,9 @@ impl StreamGroup {
     }
 
     fn run_consumers(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
+        if self.stream.is_incoming {
+            return false;
+        }
         if self.is_following() && (self.consumers.is_empty() || !self.follower_may_deliver(now)) {
             return false;
         }
@@ -189,6 +192,9 @@ impl StreamGroup {
 
     /// Runs due timers: redeliveries, heartbeats, expired messages, inactive consumers.
     pub fn on_tick(&mut self, now: Now, fx: &mut dyn Effects) {
+        if self.stream.is_incoming {
+            return self.stream.dedup.expire(now.wall_ns);
+        }
         if self.is_following() {
             if self.consumers.copies_expired() {
                 self.take_expired(now, EXPIRE_MAX);
@@ -255,6 +261,9 @@ impl StreamGroup {
 
     /// When the next timer is due, monotonic.
     pub fn next_deadline_ns(&mut self, now: Now) -> Option<u64> {
+        if self.stream.is_incoming {
+            return self.changes_due.filter(|_| self.in_flight.is_empty());
+        }
         if self.is_following() {
             let expiry = self
                 .consumers

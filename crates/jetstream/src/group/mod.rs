@@ -38,7 +38,7 @@ mod views;
 
 pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
-pub use backup::pack_messages;
+pub use backup::{FillWait, pack_messages};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use views::ConsumerView;
 
@@ -193,6 +193,8 @@ pub struct StreamGroup {
     /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
     interest_proposals: usize,
     readers: readers::PendingReaders,
+    /// For an incoming stream, the leading parts of the next message's payload.
+    payload_parts: Vec<u8>,
     /// Replication state, if the stream has other replicas.
     replica: Option<Box<replica::ReplicationState>>,
 }
@@ -257,6 +259,7 @@ impl StreamGroup {
             retry_barriers: Vec::new(),
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
+            payload_parts: Vec::new(),
             replica: None,
         }
     }

@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 
 use crate::limits::LOST_MAX;
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::stream::{Compression, Discard, LostData, StreamConfig, StreamState};
 use natterjack_store::{Limits, LogIndex, MsgStore, Removed, Seq};
 use natterjack_subject::transform::Transform;
@@ -103,6 +104,8 @@ pub struct Stream {
     pub(crate) applied: LogIndex,
     /// Whether the removal of expired messages is in flight.
     pub(crate) expiring: bool,
+    /// Whether the stream is [incoming](natterjack_jsapi::extensions::incoming).
+    pub(crate) is_incoming: bool,
 }
 
 /// Parses a transform, which was checked with the configuration.
@@ -140,6 +143,7 @@ impl Stream {
             late_ttls: late_ttl::LateTtls::default(),
             applied: LogIndex(0),
             expiring: false,
+            is_incoming: false,
         };
         stream.derive(config);
         stream.reset_overlay();
@@ -152,7 +156,9 @@ impl Stream {
             .subject_transform
             .as_ref()
             .and_then(|t| transform(&t.src, &t.dest));
-        self.republish = config.republish.as_ref().and_then(|r| transform(&r.src, &r.dest));
+        self.is_incoming = is_incoming(&config);
+        let republish = config.republish.as_ref().filter(|_| !self.is_incoming);
+        self.republish = republish.and_then(|r| transform(&r.src, &r.dest));
         self.dedup.set_window(config.duplicate_window.0);
         if !config.allow_atomic {
             self.atomic_batches.clear();
@@ -173,6 +179,9 @@ impl Stream {
 
     /// Limits for the store. With `discard: new` it evicts nothing, not even when a limit is lowered.
     pub(crate) fn limits(config: &StreamConfig) -> Limits {
+        if is_incoming(config) {
+            return Limits::default();
+        }
         let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
         let evicts = config.discard == Discard::Old;
         Limits {
@@ -188,6 +197,7 @@ impl Stream {
     pub(crate) fn apply_config(&mut self, config: StreamConfig, removed: &mut dyn Removed) {
         let limits = Self::limits(&config);
         self.derive(config);
+        self.adopt_source_positions();
         self.store.set_limits(limits, removed);
     }
 

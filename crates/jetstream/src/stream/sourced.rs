@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use natterjack_jsapi::extensions::incoming::source_positions;
 use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_store::{BatchBuilder, Message, NewRecord, Seq, flags};
 
@@ -11,7 +12,7 @@ use super::counter;
 use super::header_block::{has_field, open_headers, parse_ttl, push_header, remove_where, value};
 use super::publish::{Incoming, ParsedHeaders, Verdict, check_sequence};
 use crate::clock::Now;
-use crate::source::{Position, Upstream, consumer_name, parse_source_header};
+use crate::source::{Position, Upstream, consumer_name, index_name, parse_source_header};
 
 /// Longest gap that is written as empty records; longer ones are one command.
 const GAP_RECORDS_MAX: u64 = 16;
@@ -36,7 +37,7 @@ impl Stream {
         let mirror = self.config.mirror.iter().map(|origin| (origin, true));
         let sources = self.config.sources.iter().map(|origin| (origin, false));
         let mut all = Vec::new();
-        for (origin, is_mirror) in mirror.chain(sources) {
+        for (origin, is_mirror) in mirror.chain(sources).filter(|_| !self.is_incoming) {
             natterjack_subject::effort::spend(before.len().saturating_add(1));
             let same = |u: &Upstream| u.config == *origin && u.is_mirror == is_mirror;
             let upstream = match before.iter().position(same) {
@@ -47,6 +48,18 @@ impl Stream {
         }
         self.upstreams = all;
         self.resume_upstreams();
+    }
+
+    /// Takes an incoming stream's positions in its sources from its configuration. Its messages do not show them if the
+    /// last copied ones were already consumed.
+    pub(super) fn adopt_source_positions(&mut self) {
+        for (source, seq) in self.config.sources.iter().zip(source_positions(&self.config)) {
+            if (1..=Seq::LIMIT.0).contains(&seq) {
+                let identity = String::new();
+                self.origins
+                    .insert(index_name(source), Position { seq, identity });
+            }
+        }
     }
 
     /// Continues all origins after the last stored messages.

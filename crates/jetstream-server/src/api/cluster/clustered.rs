@@ -8,10 +8,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use natterjack_broker::preempt::watched_task;
 use natterjack_broker::router::sub::Target;
+use natterjack_cluster::LEVEL_INCOMING;
 use natterjack_cluster::assignment::{moves, placement, servers_of};
 use natterjack_cluster::rpc::await_leader;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jetstream::stream::{Create, check_create, check_update};
+use natterjack_jsapi::extensions::incoming;
 use natterjack_jsapi::request::StreamList;
 use natterjack_jsapi::response;
 use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
@@ -31,6 +33,8 @@ use crate::stream::Stream;
 
 /// Timeout for another server's stream infos.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout for a leaf node's list of accounts. The account's next request waits for it.
+const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a created or updated stream to have a leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -81,6 +85,24 @@ impl PendingResponse {
             Target::Route(remote) => self.node.meta.find_server(&remote.route.remote_name),
             _ => None,
         })
+    }
+
+    /// The requester's cluster, unless that is a leaf node which lacks the account, since it knows it by another name.
+    async fn requester_cluster(&self) -> Option<&str> {
+        let cluster = self.request.origin_cluster.as_deref()?;
+        let mut peers = self.node.peers.all().into_iter();
+        let Some(leaf) = peers.find(|peer| peer.is_observer && peer.is_online && peer.cluster == cluster)
+        else {
+            return Some(cluster);
+        };
+        let accounts = timeout(
+            ACCOUNTS_TIMEOUT,
+            self.node.send_request(leaf.id, &requests::Accounts),
+        )
+        .await;
+        let has_account =
+            |accounts: Vec<String>| accounts.iter().any(|name| **name == *self.account.account.name);
+        accounts.ok().flatten().is_none_or(has_account).then_some(cluster)
     }
 
     /// Responds with the consumers of the offline stream `group`, using the names that its leader last reported.
@@ -326,15 +348,19 @@ impl ApiTask {
                 return Ok(());
             }
         };
+        if incoming::is_incoming(&config) {
+            self.account.jetstream.host.require_level(LEVEL_INCOMING)?;
+        }
         let members = placement::choose_near(
             &*pending.node,
-            request.origin_cluster.as_deref(),
+            pending.requester_cluster().await,
             pending.requester_server(),
             &config,
         )
         .await?;
         let account = &self.account.account.name;
-        let assigned = Assigned::new(account, clock::wall(), config, &members);
+        let created = incoming::created(&config).unwrap_or_else(clock::wall);
+        let assigned = Assigned::new(account, created, config, &members);
         let entry = Entry::Create(Box::new(assigned));
         let index = pending
             .node
@@ -371,7 +397,7 @@ impl ApiTask {
             &*pending.node,
             &assigned,
             config,
-            request.origin_cluster.as_deref(),
+            pending.requester_cluster().await,
         )
         .await?;
         let assigned = self.assignment(&pending.node, name)?;

@@ -84,7 +84,7 @@ impl ApiTask {
             return;
         };
         for (request, deadline_ns) in std::mem::take(&mut self.deferred) {
-            let Some(call) = crate::api::redrive::parse_call(&request.suffix) else {
+            let Some(call) = crate::api::calls::parse_call(&request.suffix) else {
                 continue;
             };
             match self.electing(&node, &call) {

@@ -13,7 +13,7 @@ use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
-use crate::api::redrive::{parse_call, response_kind};
+use crate::api::calls::{parse_call, response_kind};
 use crate::api::stream_request::ApiEvent;
 use crate::api::{Request, StreamApiRequest, audit};
 use crate::meta::{ConsumerRequest, requests};

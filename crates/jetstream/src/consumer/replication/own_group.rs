@@ -2,6 +2,7 @@
 //! the group, and receives periodic summaries of its state. The protocol is described in `group/groups/mod.rs`.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::{LogId, LogIndex};
 
@@ -28,7 +29,7 @@ pub(crate) fn own_group_size(config: &ConsumerConfig, stream: &StreamConfig) -> 
         stream.retention == Retention::Limits && (2..stream.num_replicas).contains(&config.num_replicas);
     usize::try_from(config.num_replicas)
         .ok()
-        .filter(|_| has_fewer_replicas && !is_for_sourcing)
+        .filter(|_| has_fewer_replicas && !is_for_sourcing && !is_incoming(stream))
 }
 
 /// A consumer's own raft group.

@@ -3,6 +3,7 @@
 mod backlog;
 mod consumers;
 mod damaged;
+mod incoming;
 mod migration;
 mod model;
 mod ordering;

@@ -9,6 +9,7 @@ mod update;
 
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::errors;
+use natterjack_jsapi::extensions::incoming;
 use natterjack_jsapi::stream::{Placement, StreamConfig, StreamRequest};
 use natterjack_jsapi::subjects::{NameProblem, check_name};
 use natterjack_jsapi::versioning;
@@ -108,6 +109,9 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
     }
     if config.placement.as_ref().is_some_and(|p| !p.preferred.is_empty()) {
         return Err(invalid("preferred server not permitted in placement"));
+    }
+    if incoming::is_incoming(&config) && incoming::created(&config).is_none() {
+        return Err(invalid(format_args!("{} must be a time", incoming::INCOMING)));
     }
     check_texts(&config)?;
     Ok(config)

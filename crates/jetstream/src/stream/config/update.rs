@@ -1,5 +1,6 @@
 //! Rules for updates of a stream's configuration, and the effects of sealing.
 
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::go_time::Nanos;
 use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamRequest};
 use natterjack_jsapi::{ApiError, errors};
@@ -62,6 +63,11 @@ fn check_irreversible(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiE
     if old.sealed && !new.sealed {
         return Err(invalid(
             "stream configuration update can not unseal a sealed stream",
+        ));
+    }
+    if is_incoming(new) && !is_incoming(old) {
+        return Err(invalid(
+            "stream configuration update can not make a stream incoming",
         ));
     }
     if old.deny_delete && !new.deny_delete {

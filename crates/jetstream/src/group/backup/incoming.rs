@@ -1,0 +1,284 @@
+//! Applies the requests that fill an [incoming stream](natterjack_jsapi::extensions::incoming). They become ordinary log
+//! entries, so replication and recovery need no rules of their own.
+
+use std::ops::ControlFlow;
+
+use natterjack_jsapi::extensions::incoming::{
+    ConsumerPosition, DIGEST_BYTES_MAX, Digest, ENTRIES_MAX, Fill, FillMessage, Span,
+};
+use natterjack_jsapi::json::Base64;
+use natterjack_jsapi::{ApiError, GoTime, errors};
+use natterjack_store::{NewRecord, Seq, flags};
+use natterjack_subject::routable::Routable;
+use natterjack_subject::{Filter, FilterSet};
+
+use super::TS_NS_MAX;
+use crate::archive::Entry;
+use crate::clock::Now;
+use crate::command::{Command, push_range};
+use crate::consumer::starting_point;
+use crate::group::StreamGroup;
+use crate::limits::HEADER_BYTES_MAX;
+use crate::restore::ADDED_HEADER_BYTES;
+
+/// Longest gap that is written as empty records. A longer one is a command, which waits for the entries before it.
+const GAP_RECORDS_MAX: u64 = 1024;
+/// Maximum number of empty records for one request.
+const REQUEST_GAP_RECORDS_MAX: u64 = 128 * 1024;
+/// Maximum number of messages that one request removes, or rewinds its consumers by.
+const STEPS_MAX: u64 = 100_000;
+
+/// What the response to a [`Fill`] waits for.
+#[derive(Debug, PartialEq)]
+#[doc(hidden)]
+pub enum FillWait {
+    /// The request has changed nothing that is logged.
+    Nothing,
+    /// The changes of the consumers must be durable.
+    Consumers,
+    /// This command must be proposed and applied; it follows all other entries of the request.
+    Command {
+        /// The command.
+        command: Command,
+        /// Whether messages are left to remove.
+        has_more: bool,
+    },
+}
+
+fn invalid(text: impl std::fmt::Display) -> ApiError {
+    let mut error = errors::BAD_REQUEST;
+    error.description = text.to_string().into();
+    error
+}
+
+fn check_bounds(fill: &Fill) -> Result<(), ApiError> {
+    if fill
+        .messages
+        .len()
+        .max(fill.remove.len())
+        .max(fill.positions.len())
+        > ENTRIES_MAX
+    {
+        return Err(invalid(format_args!(
+            "a list has more than {ENTRIES_MAX} entries"
+        )));
+    }
+    let mut last = fill.after;
+    for message in &fill.messages {
+        let is_valid = Routable::filter(&message.subject).is_ok()
+            && message.headers.0.len() <= HEADER_BYTES_MAX
+            && message.seq > last;
+        if !is_valid {
+            let seq = message.seq;
+            return Err(invalid(format_args!(
+                "message {seq} is out of order, or has an invalid subject or headers"
+            )));
+        }
+        last = message.seq;
+    }
+    let last = last.max(fill.last_seq);
+    if last > Seq::LIMIT.0 || fill.first_seq > last.saturating_add(1) {
+        return Err(invalid("a sequence is out of range"));
+    }
+    Ok(())
+}
+
+fn filters_of(span: &Span) -> Option<FilterSet> {
+    if span.subject.is_empty() {
+        return Some(FilterSet::all());
+    }
+    Routable::literal(&span.subject).ok()?;
+    Some(FilterSet::new(vec![Filter::parse(span.subject.as_bytes()).ok()?]))
+}
+
+impl StreamGroup {
+    /// Queues the changes of `fill`. `max_payload` limits the size of its messages.
+    ///
+    /// # Errors
+    /// The stream is not incoming, has another last sequence or has no room, or the request is invalid. The messages
+    /// before a refused one are stored.
+    #[doc(hidden)]
+    pub fn fill(&mut self, mut fill: Fill, max_payload: usize, now: Now) -> Result<FillWait, ApiError> {
+        if !self.stream.is_incoming {
+            return Err(invalid("the stream is not incoming"));
+        }
+        let state = self.stream.store.state();
+        // One request at a time bounds the memory of unapplied entries.
+        let is_busy = self.stream.overlay.last_seq != state.last_seq || !self.commands.is_empty();
+        if is_busy || fill.after != state.last_seq.0 {
+            return Err(errors::stream_wrong_last_sequence(self.stream.overlay.last_seq));
+        }
+        check_bounds(&fill)?;
+        let size_max = max_payload.saturating_add(ADDED_HEADER_BYTES);
+        if !self.join_parts(&mut fill, size_max)? {
+            return Ok(FillWait::Nothing);
+        }
+        if !fill.positions.is_empty() {
+            self.move_consumers(&fill.positions, now)?;
+            return Ok(FillWait::Consumers);
+        }
+        let (ranges, has_more) = self.stored_in(&fill.remove);
+        self.append_incoming(fill.messages, size_max)?;
+        if fill.last_seq > self.stream.overlay.last_seq.0 {
+            self.skip_sequences(Seq(fill.last_seq), fill.last_time.0.clamp(0, TS_NS_MAX));
+        }
+        if fill.first_seq > state.first_seq.0.max(1) {
+            let (filter, up_to) = (String::new(), fill.first_seq);
+            self.propose_in_order(
+                &Command::Purge {
+                    filter,
+                    up_to,
+                    keep: 0,
+                },
+                None,
+            );
+        }
+        if ranges.is_empty() && self.batch.is_empty() && self.closed.is_empty() {
+            return Ok(FillWait::Nothing);
+        }
+        let command = Command::Expire { ranges };
+        Ok(FillWait::Command { command, has_more })
+    }
+
+    /// Keeps the request's part, or puts the kept parts before its first payload. Returns `false` in the former case.
+    fn join_parts(&mut self, fill: &mut Fill, size_max: usize) -> Result<bool, ApiError> {
+        let mut parts = std::mem::take(&mut self.payload_parts);
+        if fill.offset == 0 {
+            parts = Vec::new();
+        } else if fill.offset != parts.len() as u64 {
+            // An earlier leader has the other parts.
+            return Err(errors::stream_wrong_last_sequence(fill.after));
+        }
+        if !fill.part.0.is_empty() {
+            if parts.len().saturating_add(fill.part.0.len()) > size_max {
+                return Err(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
+            }
+            parts.append(&mut fill.part.0);
+            self.payload_parts = parts;
+            return Ok(false);
+        }
+        if let Some(first) = fill.messages.first_mut() {
+            first.data.0.splice(..0, parts);
+        }
+        Ok(true)
+    }
+
+    fn append_incoming(&mut self, messages: Vec<FillMessage>, size_max: usize) -> Result<(), ApiError> {
+        let mut gap_records_left = REQUEST_GAP_RECORDS_MAX;
+        for message in messages {
+            let entry = Entry {
+                name: message.subject.into_bytes(),
+                ts_ns: message.time.0.clamp(0, TS_NS_MAX),
+                seq: message.seq,
+                headers: message.headers.0,
+                payload: message.data.0,
+            };
+            if entry.headers.len().saturating_add(entry.payload.len()) > size_max {
+                return Err(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
+            }
+            let last = self.stream.overlay.last_seq.0;
+            let gap = entry.seq.saturating_sub(last).saturating_sub(1);
+            if last > 0 && gap <= GAP_RECORDS_MAX.min(gap_records_left) {
+                gap_records_left = gap_records_left.saturating_sub(gap);
+                (last.saturating_add(1)..entry.seq).for_each(|seq| self.append_hole(Seq(seq), entry.ts_ns));
+            }
+            self.close_full_batch();
+            self.append_restored(&entry)?;
+        }
+        Ok(())
+    }
+
+    fn append_hole(&mut self, seq: Seq, ts_ns: i64) {
+        self.close_full_batch();
+        self.batch.push(&NewRecord {
+            seq,
+            ts_ns,
+            flags: flags::SKIP,
+            ..NewRecord::default()
+        });
+        self.stream.mark_assigned(seq, ts_ns);
+    }
+
+    fn close_full_batch(&mut self) {
+        if self.batch_is_full() {
+            self.close_batch();
+        }
+    }
+
+    /// The stored messages in `spans`, as ranges, and whether there are more than one request removes.
+    fn stored_in(&self, spans: &[Span]) -> (Vec<(u64, u64)>, bool) {
+        let (store, mut ranges, mut left) = (self.stream.store.as_ref(), Vec::new(), STEPS_MAX);
+        for span in spans {
+            let Some(filters) = filters_of(span) else { continue };
+            let first = match span.subject.as_bytes() {
+                [] => Some(Seq(span.first)),
+                subject => store.first_for(subject).map(|seq| seq.max(Seq(span.first))),
+            };
+            let Some(first) = first.filter(|first| first.0 <= span.last) else {
+                continue;
+            };
+            store.scan(&filters, first, &mut |passing| {
+                let seq = passing.record().seq().0;
+                if seq > span.last || left == 0 {
+                    return ControlFlow::Break(());
+                }
+                left = left.saturating_sub(1);
+                push_range(&mut ranges, seq);
+                ControlFlow::Continue(())
+            });
+        }
+        (ranges, left == 0)
+    }
+
+    fn move_consumers(&mut self, positions: &[ConsumerPosition], now: Now) -> Result<(), ApiError> {
+        let mut steps_left = STEPS_MAX;
+        for position in positions {
+            let id = self.consumers.lookup(&position.consumer);
+            let (id, consumer) = id
+                .and_then(|id| Some((id, self.consumers.get(id)?)))
+                .ok_or(errors::CONSUMER_NOT_FOUND)?;
+            let store = self.stream.store.as_mut();
+            let mut after = position.after.min(Seq::LIMIT.0);
+            if position.by_policy {
+                after = starting_point(&consumer.config, &self.stream.config, store)
+                    .0
+                    .delivered()
+                    .stream;
+            } else if let Some(left) = steps_left.checked_sub(position.rewind) {
+                steps_left = left;
+                for _ in 0..position.rewind {
+                    let previous = store.last_matching(&consumer.filters, Seq(after));
+                    after = previous.map_or(0, |seq| seq.previous().0);
+                }
+            } else {
+                // Starting too early only repeats messages.
+                after = 0;
+            }
+            self.reset_consumer(id, after.saturating_add(1), now);
+        }
+        Ok(())
+    }
+
+    /// The digest of the stored messages in `span`, up to the limits of one request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn digest_of(&self, span: &Span) -> Base64 {
+        let (mut digest, mut count, mut bytes) = (Digest::default(), 0_usize, 0_usize);
+        self.stream
+            .store
+            .scan(&FilterSet::all(), Seq(span.first), &mut |passing| {
+                let record = passing.record();
+                if record.seq().0 > span.last || count >= ENTRIES_MAX || bytes >= DIGEST_BYTES_MAX {
+                    return ControlFlow::Break(());
+                }
+                let parts = [record.subject(), record.headers(), record.payload()];
+                digest.add(record.seq().0, GoTime(record.ts_ns()), parts);
+                count = count.saturating_add(1);
+                bytes = parts
+                    .iter()
+                    .fold(bytes, |sum, part| sum.saturating_add(part.len()));
+                ControlFlow::Continue(())
+            });
+        digest.finish()
+    }
+}

@@ -28,6 +28,14 @@ pub fn server_binary() -> Outcome<PathBuf> {
     Ok(natterjack_launcher::server_program()?)
 }
 
+/// The `natterjack` command.
+///
+/// # Errors
+/// As [`server_binary`].
+pub fn cli_binary() -> Outcome<PathBuf> {
+    Ok(natterjack_launcher::own_program("natterjack-cli", "natterjack")?)
+}
+
 /// Output of `-v`, line by line.
 ///
 /// # Errors

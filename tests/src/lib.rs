@@ -17,13 +17,13 @@ mod stream;
 mod wait;
 
 pub use archive::{Snapshot, restore, snapshot};
-pub use binary::{Finished, finish, is_original, server_binary, version_lines};
+pub use binary::{Finished, cli_binary, finish, is_original, server_binary, version_lines};
 pub use certificates::Authority;
 pub use cluster::{cluster, cluster_of, cluster_with, healthy, joined, led, newcomer, newcomer_config};
 pub use jetstream::{
     Refusal, api, collect, fill, memory_and_file, nothing_waits, one, refusal_of, sequences, take,
 };
-pub use natterjack_launcher::{nats_server, optional_nats_server};
+pub use natterjack_launcher::{earlier_nats_server, nats_server, optional_nats_server};
 pub use raw::{Noise, RawConnection, still_served};
 pub use responder::{Certified, Responder};
 pub use server::{Options, Server, free_ports, get};

@@ -12,8 +12,8 @@ mod server;
 pub use ports::free_ports;
 pub use process::Process;
 pub use programs::{
-    WITHOUT_NATS_SERVER, nats_cli, nats_server, optional_nats_server, own_program, server_program,
-    without_package_variables,
+    WITHOUT_NATS_SERVER, earlier_nats_server, nats_cli, nats_server, optional_nats_server, own_program,
+    server_program, without_package_variables,
 };
 pub use rustix::process::Signal;
 pub use server::{Launcher, Log, Server};

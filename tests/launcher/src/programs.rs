@@ -82,6 +82,15 @@ pub fn nats_server() -> io::Result<PathBuf> {
     required("NATS_PEER", "nats-server")
 }
 
+/// An earlier version of nats-server, such as `2.10`, for the same tests.
+///
+/// # Errors
+/// Its variable, such as `NATS_PEER_2_10`, is not set.
+pub fn earlier_nats_server(version: &str) -> io::Result<PathBuf> {
+    let variable = format!("NATS_PEER_{}", version.replace('.', "_"));
+    required(&variable, &format!("nats-server {version}"))
+}
+
 /// nats-server, for tests that run against our server alone and add cases when `NATS_PEER` is set.
 #[must_use]
 pub fn optional_nats_server() -> Option<PathBuf> {

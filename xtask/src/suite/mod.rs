@@ -150,7 +150,7 @@ impl Suite {
             if target.needs_programs {
                 server = cargo::server(workspace)?;
             }
-            if target.arguments[0] == "--package=xtask" {
+            if target.arguments[0] == "--package=xtask" || target.arguments[1] == "--test=operations" {
                 cargo::build(workspace, "natterjack")?;
             }
             target.arguments.extend(SHARED_FEATURES.map(String::from));
@@ -206,9 +206,9 @@ impl Suite {
             return Ok(Outcome::default());
         }
         let tool = match selection {
-            Selection::Default => Ok(None),
-            Selection::Verify => venv::nats_server(&self.workspace)?.map(|path| Some(("NATS_PEER", path))),
-            Selection::NatsCli => clients::nats_cli(&self.workspace)?.map(|path| Some(("NATS_CLI", path))),
+            Selection::Default => Ok(Vec::new()),
+            Selection::Verify => venv::nats_servers(&self.workspace)?,
+            Selection::NatsCli => clients::nats_cli(&self.workspace)?.map(|path| vec![("NATS_CLI", path)]),
         };
         let mut env = vec![("NATTERJACK_SERVER", self.server.clone())];
         match tool {

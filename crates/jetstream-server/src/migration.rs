@@ -4,6 +4,8 @@
 mod error;
 pub mod messages;
 pub mod nats_store;
+pub mod raft_state;
+pub mod unfinished;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use tokio::sync::mpsc;
 use super::account::JsAccount;
 use super::stream::Stream;
 use crate::backup::restore::{append_messages, wait_until_durable};
+use crate::storage::StorageError;
 use crate::stream::requests::{ArchiveRequest, Query};
 pub use error::NatsStoreError;
 
@@ -173,6 +176,15 @@ impl JsAccount {
         self.add_stream(Arc::clone(&stream));
         let info = stream.ask(Query::Info).await;
         info.map(|info| info.state).ok_or(errors::STREAM_NOT_FOUND)
+    }
+
+    /// Deletes the stream `name` of an interrupted import, if it exists.
+    pub async fn delete_imported(&self, name: &str) -> Result<(), StorageError> {
+        let stream = self.streams.read().get(name).cloned();
+        match stream {
+            Some(stream) => self.delete_stream(&stream).await,
+            None => Ok(()),
+        }
     }
 
     /// Takes a snapshot of each of the account's streams, sorted by name.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::{Assigned, Assignment, Entry};
+use natterjack_jetstream::meta::{Assigned, Assignment, Entry, Registry};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, errors, json};
 use natterjack_raft::member::ServerId;
@@ -18,6 +18,8 @@ use crate::runtime::sleep;
 use crate::{LEVEL_RECOVERY, LocalReplica as _, Node};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+const NAME_TAKEN: &str = "the cluster has another stream of that name";
 
 /// Runs until all standalone streams of this server belong to the cluster.
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
@@ -38,6 +40,31 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
     }
 }
 
+/// Why a stream of the cluster keeps `standalone` out. Deleting that stream ends the conflict.
+pub fn conflict(registry: &Registry, standalone: &Assignment) -> Option<String> {
+    match registry.stream(&standalone.account, &standalone.config.name) {
+        _ if registry.was_deleted(standalone.created) => None,
+        Some(assigned) => (assigned.created != standalone.created).then(|| NAME_TAKEN.into()),
+        None => overlap(registry, &standalone.account, &standalone.config),
+    }
+}
+
+fn overlap(registry: &Registry, account: &str, config: &StreamConfig) -> Option<String> {
+    let overlaps = |subject: &String| {
+        config
+            .subjects
+            .iter()
+            .any(|own| collides(own.as_bytes(), subject.as_bytes()))
+    };
+    let other = registry
+        .of_account(account)
+        .find(|other| other.config.subjects.iter().any(overlaps))?;
+    Some(format!(
+        "its subjects overlap with those of stream {:?}",
+        other.config.name
+    ))
+}
+
 async fn try_import<N: Node>(node: &N, standalone: &Assignment) -> Result<(), String> {
     let (meta, account, name) = (node.meta(), &standalone.account, &standalone.config.name);
     let Some(assigned) = meta.read(|registry| registry.stream(account, name).cloned()) else {
@@ -55,7 +82,7 @@ async fn try_import<N: Node>(node: &N, standalone: &Assignment) -> Result<(), St
         return ask_meta_leader(node, &request).await.map_or(Ok(()), Err);
     };
     if assigned.created != standalone.created {
-        return Err("the cluster has another stream of that name".into());
+        return Err(NAME_TAKEN.into());
     }
     let is_elsewhere = !assigned.members.contains(&node.me());
     if node
@@ -103,23 +130,11 @@ pub(crate) async fn register<N: Node>(node: &N, from: ServerId, request: rpc::Im
         Ok(config) => config,
         Err(error) => return Some(error.to_string()),
     };
-    let overlaps = |subject: &String| {
-        config
-            .subjects
-            .iter()
-            .any(|own| collides(own.as_bytes(), subject.as_bytes()))
-    };
-    let other = node.meta().read(|registry| {
-        registry
-            .of_account(&request.account)
-            .find(|other| other.config.subjects.iter().any(overlaps))
-            .cloned()
-    });
-    if let Some(other) = other {
-        return Some(format!(
-            "its subjects overlap with those of stream {:?}",
-            other.config.name
-        ));
+    if let Some(why) = node
+        .meta()
+        .read(|registry| overlap(registry, &request.account, &config))
+    {
+        return Some(why);
     }
     let assigned = Assigned::new(&request.account, GoTime(request.created), config, &[from]);
     let refused = node

@@ -20,6 +20,8 @@ mod consumer;
 mod fields;
 mod index;
 mod meta;
+#[doc(hidden)]
+pub mod raft;
 mod sources;
 mod walk;
 mod write;

@@ -25,10 +25,11 @@ use crate::account::{JsAccount, dynamic_accounts, limits};
 use crate::api;
 use crate::backup::restore;
 use crate::host::Host;
+use crate::migration::unfinished;
 use crate::storage::catalog::CatalogLog;
 use crate::storage::{
-    self, StorageError, default_folder, encryption, inline_commit, lock_and_open, maintenance, memory_budget,
-    reserve_bytes, resource_limits,
+    self, DirectoryError, StorageError, default_folder, encryption, inline_commit, lock_and_open,
+    maintenance, memory_budget, reserve_bytes, resource_limits,
 };
 
 impl JetStream {
@@ -50,6 +51,9 @@ impl JetStream {
             ..StoreOptions::default()
         };
         let open = |folder: &Path| {
+            if unfinished::is_marked(folder) && !host.is_import.load(Ordering::Relaxed) {
+                return Err(DirectoryError::UnfinishedImport(folder.to_owned()));
+            }
             lock_and_open(folder, || {
                 restore::remove_staging_files(folder);
                 Store::open(Arc::new(OsDisk), folder, &settings(folder))

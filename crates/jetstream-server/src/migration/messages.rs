@@ -111,6 +111,23 @@ pub fn read(
     keys: &Keys,
     on_block: &mut dyn FnMut(Vec<Entry>) -> io::Result<()>,
 ) -> Result<ReadSummary, NatsStoreError> {
+    read_where(
+        folder,
+        stream,
+        keys,
+        |subject| Routable::literal(subject).is_ok(),
+        on_block,
+    )
+}
+
+/// Like [`read`]; a message counts as damaged unless its subject `is_valid`.
+pub(super) fn read_where(
+    folder: &Path,
+    stream: &str,
+    keys: &Keys,
+    is_valid: fn(&[u8]) -> bool,
+    on_block: &mut dyn FnMut(Vec<Entry>) -> io::Result<()>,
+) -> Result<ReadSummary, NatsStoreError> {
     let numbers = nats_store::blocks(folder).map_err(|error| NatsStoreError::File { name: "msgs", error })?;
     let mut blocks = Blocks {
         stream,
@@ -138,9 +155,7 @@ pub fn read(
         let block = blocks.open(number);
         let mut found = |found: Found<'_>| -> Result<(), NatsStoreError> {
             match found {
-                Found::Message(message) if Routable::literal(message.subject).is_ok() => {
-                    entries.push(entry(&message))
-                }
+                Found::Message(message) if is_valid(message.subject) => entries.push(entry(&message)),
                 Found::Message(Message { seq, .. }) => missing.add(seq, seq),
                 Found::Lost { first, last } => missing.add(first, last),
             }

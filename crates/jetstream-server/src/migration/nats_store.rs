@@ -32,7 +32,7 @@ impl StreamDir {
 }
 
 /// The encryption keys of `account`, from the configuration.
-fn keys(options: &Options, account: &str) -> Keys {
+pub(super) fn keys(options: &Options, account: &str) -> Keys {
     let js = &options.jetstream;
     let secrets = js.key.iter().chain(&js.previous_key).map(Secret::expose);
     let secrets: Vec<&str> = secrets.filter(|key| !key.is_empty()).collect();
@@ -40,7 +40,7 @@ fn keys(options: &Options, account: &str) -> Keys {
 }
 
 /// The subdirectories of `dir`, sorted by name.
-fn subfolders(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn subfolders(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut folders: Vec<PathBuf> = entries
         .map(|entry| entry.path())
@@ -99,11 +99,15 @@ pub fn root(dir: &str) -> PathBuf {
     if nested.is_dir() { nested } else { dir.into() }
 }
 
+/// The folder with the raft logs of a clustered server.
+pub(super) fn raft_folder(root: &Path) -> Option<PathBuf> {
+    let mut folders = subfolders(root).into_iter().map(|account| account.join("_js_"));
+    folders.find(|folder| folder.is_dir())
+}
+
 /// Whether `root` has the raft logs of a clustered server.
 pub fn is_clustered(root: &Path) -> bool {
-    subfolders(root)
-        .iter()
-        .any(|account| account.join("_js_").is_dir())
+    raft_folder(root).is_some()
 }
 
 /// Finds all streams under `root`, and decrypts them with the keys in `options` where necessary.

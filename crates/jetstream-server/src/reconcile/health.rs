@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use natterjack_cluster::assignment::import;
 use natterjack_raft::member::Status;
 use natterjack_store::Health;
 
@@ -64,6 +65,14 @@ impl ReplicaHealth<'_> {
         self.meta.read(|registry| {
             let assigned = registry.group(group_id)?;
             Some((assigned.account.clone(), assigned.config.name.clone()))
+        })
+    }
+
+    /// Account and name of an imported stream that another stream keeps out of the cluster, and the reason.
+    pub fn blocked_import(self, jetstream: &JetStream) -> Option<(String, String, String)> {
+        jetstream.pending_imports().into_iter().find_map(|pending| {
+            let why = self.meta.read(|registry| import::conflict(registry, &pending))?;
+            Some((pending.account, pending.config.name, why))
         })
     }
 

@@ -19,6 +19,8 @@ pub enum DirectoryError {
     NotWritable,
     #[error("storage directory {} is in use by another server", .0.display())]
     InUse(PathBuf),
+    #[error("storage directory {} holds an import that has not finished: run the import again", .0.display())]
+    UnfinishedImport(PathBuf),
     #[error(
         "storage directory {} is on a file system that cannot sync folders ({error}): messages could be lost there",
         .path.display()

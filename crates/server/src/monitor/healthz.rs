@@ -166,6 +166,28 @@ fn check_single_replicas(jetstream: &JetStream) -> Result<(), Unhealthy> {
     unhealthy_stream(account, stream, "is incomplete: messages may be lost")
 }
 
+/// Checks that every enabled remote has a connection to its hub.
+fn check_leaf_remotes(server: &Server) -> Result<(), Unhealthy> {
+    let disconnected = server.broker.leafnodes.get().map(|leafs| leafs.disconnected());
+    let texts = disconnected.into_iter().flatten().map(|remote| {
+        let (account, urls) = (remote.local_account(), remote.redacted_urls());
+        format!("leafnode remote for account {account:?} (urls={urls:?}) is not connected")
+    });
+    texts.min().map_or(Ok(()), |text| {
+        unhealthy(StatusCode::SERVICE_UNAVAILABLE, "CONNECTION", text)
+    })
+}
+
+/// Checks that no imported stream is kept out of the cluster.
+fn check_imports(jetstream: &JetStream) -> Result<(), Unhealthy> {
+    let node = jetstream.cluster_node();
+    let Some((account, stream, why)) = node.and_then(|node| node.health().blocked_import(jetstream)) else {
+        return Ok(());
+    };
+    let text = format!("was imported and is not served: {why}; it is served once that stream is deleted");
+    unhealthy_stream(account, stream, &text)
+}
+
 /// Checks that no panic has taken a stream offline.
 fn check_offline_streams(jetstream: &JetStream) -> Result<(), Unhealthy> {
     match jetstream.offline_streams().into_iter().next() {
@@ -219,6 +241,9 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
             "failed to be ready for connections after 1ms: server",
         );
     }
+    if on("leaf-remotes-connected") {
+        check_leaf_remotes(server)?;
+    }
     if on("js-server-only") || !server.broker.config.load().options.jetstream.enabled {
         return Ok(());
     }
@@ -244,6 +269,7 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
     check_links(server, &jetstream)?;
     if checks_data {
         check_single_replicas(&jetstream)?;
+        check_imports(&jetstream)?;
     }
     match account {
         Some(name) => check_exists(&jetstream, name, stream, consumer.filter(|_| !has_consumer)),
@@ -311,6 +337,7 @@ pub(super) fn check_query(query: &Query) -> Result<(), HttpError> {
         "js-enabled-only",
         "js-server-only",
         "js-meta-only",
+        "leaf-remotes-connected",
         "details",
     ] {
         query.flag(name)?;

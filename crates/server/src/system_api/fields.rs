@@ -85,6 +85,7 @@ const PAGES: &[(&str, &str, &[Field])] = &[
             ("js-enabled-only", Bool),
             ("js-server-only", Bool),
             ("js-meta-only", Bool),
+            ("leaf-remotes-connected", Bool),
             ("account", Text),
             ("stream", Text),
             ("consumer", Text),

@@ -5,6 +5,7 @@ mod at_rest;
 mod compat;
 pub(crate) mod damage;
 mod durability;
+mod import;
 mod many_streams;
 mod moving;
 mod out_of_space;

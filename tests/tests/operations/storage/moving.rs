@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::import::import;
+
 /// Longest time of a test on a busy machine.
 const LIMIT: Duration = Duration::from_secs(240);
 
@@ -19,7 +21,7 @@ fn peer() -> Option<PathBuf> {
     natterjack_tests::optional_nats_server()
 }
 
-async fn launch(executable: Option<PathBuf>, store: &Path) -> Outcome<Server> {
+pub(super) async fn launch(executable: Option<PathBuf>, store: &Path) -> Outcome<Server> {
     let args = vec!["-sd".to_owned(), store.display().to_string()];
     Server::launch(Options {
         executable,
@@ -166,7 +168,7 @@ async fn contents(client: &Client) -> Outcome<Vec<Value>> {
 }
 
 /// Runs one of the two commands.
-async fn carry(command: &str, from: &Path, to: &Path) -> Outcome<String> {
+pub(super) async fn carry(command: &str, from: &Path, to: &Path) -> Outcome<String> {
     let (from, to) = (from.display().to_string(), to.display().to_string());
     let done = finish(&server_binary()?, &[command, &from, "--to", &to]).await?;
     let said = format!("{}{}", done.stdout, done.stderr);
@@ -351,7 +353,7 @@ fn damage_is_named_and_the_rest_moves() -> Outcome {
 }
 
 /// Three servers of one cluster, which `program` runs with stores below `dir`.
-async fn three(program: Option<&Path>, dir: &Path) -> Outcome<Vec<Server>> {
+pub(super) async fn three(program: Option<&Path>, dir: &Path) -> Outcome<Vec<Server>> {
     let ports = free_ports(3)?;
     let routes: Vec<String> = ports
         .iter()
@@ -453,7 +455,9 @@ fn streams_move_out_of_stopped_clusters() -> Outcome {
                     );
                     place("theirs")
                 };
-                let said = carry("import", &theirs, &place("ours")).await?;
+                let done = import(&[&theirs], &place("ours")).await?;
+                let (said, is_whole) = (done.stdout, done.status.success());
+                assert_eq!(is_whole, !said.contains("SINGLE\n  is left out"), "{said}");
                 let mut alone = launch(None, &place("ours")).await?;
                 let after = contents(&alone.client().await?).await?;
                 singles += usize::from(after.len() == 2);
@@ -558,59 +562,6 @@ fn an_unused_stream_is_exported_without_a_last_time() -> Outcome {
         for field in ["first_seq", "last_seq", "last_ts"] {
             assert_eq!(after["state"][field], before["state"][field], "{field}");
         }
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs nats-server"]
-fn one_command_moves_a_cluster_whose_first_server_was_behind() -> Outcome {
-    run_within(LIMIT, async {
-        let (old, new) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let peer = natterjack_tests::nats_server()?;
-        let mut servers = three(Some(&peer), old.path()).await?;
-        joined(&servers).await?;
-        let client = servers[1].client().await?;
-        let config = r#"{"name":"S","num_replicas":3}"#;
-        patient::api(&client, "STREAM.CREATE.S", config).await?;
-        let config = r#"{"stream_name":"S","config":{"durable_name":"c","ack_policy":"explicit"}}"#;
-        patient::api(&client, "CONSUMER.DURABLE.CREATE.S.c", config).await?;
-        let jetstream = servers[1].jetstream().await?;
-        let consumer = jetstream.get_consumer_from_stream("c", "S").await?;
-        patient::fill(&jetstream, "S", 1..=10).await?;
-        servers[0].terminate().await?;
-        patient::fill(&jetstream, "S", 11..=20).await?;
-        for message in patient::take(&consumer, 5).await? {
-            patient::acknowledge(&client, &message, "+ACK").await?;
-        }
-        for server in &mut servers[1..] {
-            server.terminate().await?;
-        }
-
-        let [n1, n2, n3, typo] =
-            ["n1", "n2", "n3", "n4"].map(|name| old.path().join(name).display().to_string());
-        let to = new.path().join("n1").display().to_string();
-        let refused = finish(&server_binary()?, &["import", &n1, &typo, "--to", &to]).await?;
-        assert_eq!(refused.status.code(), Some(2));
-        let done = finish(&server_binary()?, &["import", &n1, &n2, &n3, "--to", &to]).await?;
-        assert!(
-            done.status.success() && done.stdout.contains("last sequence 20 (chosen)"),
-            "{done:?}"
-        );
-
-        let servers = three(None, new.path()).await?;
-        for server in &servers {
-            eventually("a complete replica", Duration::from_secs(40), || async {
-                Ok(server
-                    .page("/jsz")
-                    .await?
-                    .contains("\"messages\": 20")
-                    .then_some(()))
-            })
-            .await?;
-        }
-        let info = patient::api(&servers[2].client().await?, "CONSUMER.INFO.S.c", "").await?;
-        assert_eq!(info["ack_floor"]["stream_seq"], 5, "{info}");
         Ok(())
     })
 }

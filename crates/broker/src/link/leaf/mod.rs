@@ -222,6 +222,14 @@ impl LeafNodes {
         self.links.lock().clone()
     }
 
+    /// The enabled remotes that have no connection.
+    pub fn disconnected(&self) -> Vec<Remote> {
+        let (links, mut remotes) = (self.links(), self.remotes());
+        let connected = || links.iter().filter_map(|leaf| leaf.remote.as_ref());
+        remotes.retain(|remote| !remote.disabled && !connected().any(|own| own.is_same_hub(remote)));
+        remotes
+    }
+
     /// The account of an enabled remote whose hub is not connected, or has not sent its interest yet.
     pub(super) fn unready_account(&self) -> Option<String> {
         let links = self.links();

@@ -50,7 +50,7 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
         export.write_replicas(&from, options.clone()).await?;
     }
     if !accounts.is_empty() {
-        let host = start_host(&from, options, accounts.into_iter().collect()).await?;
+        let host = start_host(new_host(&from, options, accounts.into_iter().collect())?).await?;
         if let Some(jetstream) = host.jetstream() {
             export.write_standalone(&jetstream).await;
         }
@@ -197,7 +197,7 @@ impl<'a> Export<'a> {
         true
     }
 
-    fn finish(mut self) -> Report {
+    fn finish(self) -> Report {
         let (messages, streams) = (plural(self.messages, "message"), plural(self.streams, "stream"));
         self.report.line(format_args!("{messages} of {streams} exported"));
         self.report

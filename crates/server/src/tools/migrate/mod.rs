@@ -2,12 +2,12 @@
 //! neither is in use. This file has their command line, and the embedded JetStream that they run without a listener and
 //! with all streams suspended.
 
+mod cluster;
 mod copies;
 mod error;
 mod export;
 mod import;
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use natterjack_broker::broker::Broker;
 use natterjack_config::Flags;
 use natterjack_config::options::{Account, Options, Sync};
 use natterjack_jetstream::meta::Meta;
+use natterjack_jetstream_server::migration::unfinished;
 use natterjack_jetstream_server::{Host, storage};
 use natterjack_net::format::format_count;
 use natterjack_store::{Disk, OsDisk};
@@ -46,16 +47,19 @@ struct Args {
     config: Option<String>,
 }
 
-/// The text that a command prints.
+/// Prints what a command has done, line by line as it happens.
 #[derive(Debug, Default)]
 struct Report {
-    text: String,
     is_damaged: bool,
 }
 
 impl Report {
-    fn line(&mut self, line: impl std::fmt::Display) {
-        let _infallible = writeln!(self.text, "{line}");
+    #[expect(
+        clippy::unused_self,
+        reason = "all output of a command goes through its report"
+    )]
+    fn line(&self, line: impl std::fmt::Display) {
+        print_stdout(&line.to_string());
     }
 
     /// Adds a line about missing data, which sets the exit status to [`DAMAGED`].
@@ -121,10 +125,7 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
         })
     });
     Some(match result {
-        Ok(report) => {
-            print_stdout(report.text.trim_end());
-            ExitCode::from(if report.is_damaged { DAMAGED } else { CLEAN })
-        }
+        Ok(report) => ExitCode::from(if report.is_damaged { DAMAGED } else { CLEAN }),
         Err(error) => {
             print_stderr(&format!("{name}: {error}"));
             ExitCode::from(FAILED)
@@ -153,7 +154,8 @@ fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, MigrateError> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let encryption = storage::encryption(options);
     let (catalog, strays) = fsck::read_catalog(&disk, &root, encryption.as_ref())?;
-    if let Some(line) = strays.first() {
+    // The next import removes what an interrupted one has left.
+    if let Some(line) = strays.first().filter(|_| !unfinished::is_marked(&root)) {
         return Err(MigrateError::StrayStream(line.clone()));
     }
     Ok(catalog)
@@ -177,10 +179,9 @@ fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<A
         .map_err(MigrateError::jetstream)
 }
 
-/// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no
+/// Starts JetStream. It is disabled for all accounts of [`new_host`], so that their streams stay suspended and lose no
 /// messages.
-async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Host>, MigrateError> {
-    let host = new_host(dir, options, accounts)?;
+async fn start_host(host: Arc<Host>) -> Result<Arc<Host>, MigrateError> {
     let starting = Arc::clone(&host);
     let started = spawn_blocking(move || starting.start()).await;
     started

@@ -16,6 +16,7 @@ mod input;
 mod jetstream;
 mod kv;
 mod messaging;
+mod migrate;
 mod monitoring;
 mod run;
 mod schema;

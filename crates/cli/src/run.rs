@@ -9,8 +9,10 @@ use crate::messaging::{publish, request, service, trace};
 use crate::monitoring::{account, events, latency, top, traffic};
 use crate::session::Session;
 use crate::stream::{self, backup};
-use crate::tools::{dev, error_codes, jwt, manual, migrate};
-use crate::{audit, auth, backups, bench, consumer, contexts, doctor, kv, schema, server, subscribe};
+use crate::tools::{convert, dev, error_codes, jwt, manual};
+use crate::{
+    audit, auth, backups, bench, consumer, contexts, doctor, kv, migrate, schema, server, subscribe,
+};
 
 /// Runs the command the arguments name.
 pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
@@ -22,7 +24,8 @@ pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
         return doctor::run(session).await;
     }
     match path {
-        "import" | "export" => return migrate::run(session, path),
+        "import" | "export" => return convert::run(session, path),
+        "migrate" => return migrate::run(session).await,
         "jwt decode" => return jwt::decode(session).map(|()| ExitCode::SUCCESS),
         "backup stream" => return backup::save(session).await.map(|()| ExitCode::SUCCESS),
         "backup account" => return backup::save_all(session).await.map(|()| ExitCode::SUCCESS),

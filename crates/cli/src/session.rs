@@ -65,7 +65,8 @@ impl Session {
         Ok(natterjack_client::JetStream::new(client).with_api_prefix(&context.api_prefix()))
     }
 
-    async fn connect_to(&self, context: &Context) -> anyhow::Result<Client> {
+    /// Opens a new connection with the settings of `context`.
+    pub(crate) async fn connect_to(&self, context: &Context) -> anyhow::Result<Client> {
         let name = self.args.non_empty("connection-name").unwrap_or("natterjack");
         let options = ConnectOptions::new()
             .name(name)

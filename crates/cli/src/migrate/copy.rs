@@ -1,0 +1,212 @@
+//! The life of one copy on the new side: it is created, brought up to date pass by pass, and opened.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use natterjack_jsapi::extensions::incoming::{INCOMING, SOURCE_POSITIONS, is_incoming};
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
+use natterjack_jsapi::{errors, json};
+
+use super::consumers::{self, Consumers};
+use super::original::{Original, stream_info};
+use super::side::{Side, Temporary, found};
+use super::tally::Tally;
+use super::transfer::{Pass, Transfer};
+use super::writer::Writer;
+use crate::session::{is_api_error, sleep};
+
+/// Time for a new leader on the old side to apply its log.
+const LEADER_DELAY: Duration = Duration::from_secs(2);
+
+/// The two sides of an account.
+#[derive(Debug)]
+pub(super) struct Sides {
+    pub(super) old: Side,
+    pub(super) new: Side,
+}
+
+/// What this run knows about a copy. It only saves requests.
+#[derive(Debug, Default)]
+pub(super) struct StreamCopy {
+    /// The configuration that was last sent to the new side.
+    config: Option<StreamConfig>,
+    /// The copy's state; `None` while a request may have changed it.
+    state: Option<StreamState>,
+    /// The original's state at the last complete pass.
+    copied: Option<StreamState>,
+    /// Whether the last attempt has found another history in the original. A new leader may only have been behind.
+    is_suspect: bool,
+    consumers: Consumers,
+    /// Whether a cutover has opened it.
+    pub(super) is_open: bool,
+}
+
+fn incoming_config(original: &StreamInfo) -> StreamConfig {
+    // The update that opens the copy sets these.
+    let mut config = StreamConfig {
+        sealed: false,
+        first_seq: 0,
+        ..original.config.clone()
+    };
+    config
+        .metadata
+        .insert(INCOMING.into(), original.created.to_string());
+    config
+}
+
+impl StreamCopy {
+    /// Creates the copy or updates its configuration, and returns about how many messages it lacks.
+    pub(super) async fn prepare(&mut self, new: &Side, original: &Original) -> anyhow::Result<u64> {
+        let (name, config) = (original.name(), incoming_config(&original.info));
+        if self.state.is_none() {
+            match stream_info(new, name, "").await? {
+                Some((info, _)) => {
+                    self.is_open = !is_incoming(&info.config);
+                    self.state = Some(info.state);
+                }
+                None => {
+                    let info: StreamInfo = new
+                        .call(&format!("STREAM.CREATE.{name}"), &json::to_vec(&config))
+                        .await?;
+                    *self = Self {
+                        config: Some(config.clone()),
+                        state: Some(info.state),
+                        ..Self::default()
+                    };
+                }
+            }
+        }
+        let (copied, state) = (
+            self.state.as_ref().map_or(0, |copy| copy.last_seq),
+            &original.info.state,
+        );
+        if self.is_open && original.is_writable() {
+            bail!("it exists on the new side, and is not a copy in progress");
+        }
+        if !self.is_open && self.config.as_ref() != Some(&config) {
+            let refusals = [
+                errors::stream_invalid_config(""),
+                errors::STREAM_MIRROR_NOT_UPDATABLE,
+            ];
+            match update(new, &config).await {
+                Err(error)
+                    if refusals
+                        .iter()
+                        .any(|refusal| is_api_error(&error, refusal.err_code)) =>
+                {
+                    return self.discard(new, name, "was created again").await;
+                }
+                result => result?,
+            }
+            self.config = Some(config);
+        }
+        Ok(state.last_seq.saturating_sub(copied).min(state.messages))
+    }
+
+    /// Deletes the copy, and fails so that the next attempt starts a new one.
+    async fn discard<T>(&mut self, new: &Side, name: &str, reason: &str) -> anyhow::Result<T> {
+        *self = Self::default();
+        delete(new, name).await?;
+        Err(Temporary(format!("stream {name} {reason}, so it is copied from its start")).into())
+    }
+
+    /// Whether a pass has anything to do for an original in this `state`.
+    pub(super) fn needs(&self, pass: Pass, state: &StreamState) -> bool {
+        !self.is_open && (pass != Pass::Live || self.copied.as_ref() != Some(state))
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        sides: &Sides,
+        name: &str,
+        pass: Pass,
+        tally: &Tally,
+    ) -> anyhow::Result<()> {
+        // Positions are read first: a message that is acknowledged in between must not stay behind its consumer.
+        let positions = match pass {
+            Pass::Final => Some(consumers::list(&sides.old, name).await?),
+            Pass::Live | Pass::Verify => None,
+        };
+        let Some(original) = Original::get(&sides.old, name).await? else {
+            return Ok(());
+        };
+        self.prepare(&sides.new, &original).await?;
+        let state = self.state.take().unwrap_or_default();
+        let writer = Writer::new(&sides.new, name, state);
+        let mut transfer = Transfer {
+            old: &sides.old,
+            original: &original.info,
+            writer,
+            tally,
+        };
+        if !transfer.is_of_same_stream().await? {
+            if std::mem::replace(&mut self.is_suspect, true) {
+                return self
+                    .discard(&sides.new, name, "was created again or has lost messages")
+                    .await;
+            }
+            sleep(LEADER_DELAY).await;
+            return Err(Temporary(format!("stream {name} has gone back on the old side")).into());
+        }
+        self.is_suspect = false;
+        if !transfer.run(pass).await? {
+            return self.discard(&sides.new, name, "differs from its copy").await;
+        }
+        let count = |state: &StreamState| state.consumer_count;
+        if let Some(infos) = positions {
+            self.consumers.define(&sides.new, name, &infos).await?;
+            let last_seq = transfer.writer.state.last_seq;
+            let positions = infos.iter().map(|info| consumers::position(info, last_seq));
+            transfer.writer.move_consumers(positions.collect()).await?;
+        } else if self.copied.as_ref().map(count) != Some(count(&original.info.state)) {
+            let infos = consumers::list(&sides.old, name).await?;
+            self.consumers.define(&sides.new, name, &infos).await?;
+            transfer.writer.state.consumer_count = infos.len() as u64;
+        }
+        (self.state, self.copied) = (Some(transfer.writer.state), Some(original.info.state.clone()));
+        Ok(())
+    }
+
+    /// Tells the copy where its sources continue.
+    pub(super) async fn set_source_positions(&self, new: &Side, positions: &[u64]) -> anyhow::Result<()> {
+        let Some(mut config) = self
+            .config
+            .clone()
+            .filter(|_| !self.is_open && !positions.is_empty())
+        else {
+            return Ok(());
+        };
+        let list: Vec<String> = positions.iter().map(u64::to_string).collect();
+        config.metadata.insert(SOURCE_POSITIONS.into(), list.join(","));
+        update(new, &config).await
+    }
+
+    pub(super) async fn open(&mut self, new: &Side, original: &Original) -> anyhow::Result<()> {
+        if !self.is_open {
+            update(new, original.config()).await?;
+            self.is_open = true;
+        }
+        Ok(())
+    }
+
+    pub(super) const fn state(&self) -> Option<&StreamState> {
+        self.state.as_ref()
+    }
+}
+
+async fn update(new: &Side, config: &StreamConfig) -> anyhow::Result<()> {
+    let call = format!("STREAM.UPDATE.{}", config.name);
+    new.request(&call, &json::to_vec(config)).await.map(drop)
+}
+
+/// Deletes the stream `name` of the new side, if it is incoming.
+pub(super) async fn delete(new: &Side, name: &str) -> anyhow::Result<()> {
+    if stream_info(new, name, "")
+        .await?
+        .is_some_and(|(info, _)| is_incoming(&info.config))
+    {
+        let deleted = new.request(&format!("STREAM.DELETE.{name}"), &[]).await;
+        found(deleted, &errors::STREAM_NOT_FOUND)?;
+    }
+    Ok(())
+}

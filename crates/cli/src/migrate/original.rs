@@ -1,0 +1,165 @@
+//! A stream on the old side, and how it is closed to publishers and opened again.
+//!
+//! Closing replaces the stream's subjects with one that nobody uses, and saves them in its metadata. Unlike sealing, that
+//! can be undone, and nothing but the stream itself is needed for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
+use natterjack_jsapi::{errors, versioning};
+use serde_json::{Map, Value, json};
+
+use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
+use crate::session::from_value;
+
+/// Metadata key of a closed stream, with the fields that closing has replaced.
+const CLOSED: &str = "natterjack.closed";
+/// These fields. nats-server 2.10 requires `republish` to match the subjects.
+const REPLACED: [&str; 2] = ["subjects", "republish"];
+
+/// How long a closed stream must stay unchanged, so that the requests that were in flight have taken effect.
+pub(super) const SETTLE_TIME: Duration = Duration::from_millis(250);
+
+/// The streams of an account, by name.
+pub(super) type Originals = BTreeMap<String, Original>;
+
+#[derive(Debug, Clone)]
+pub(super) struct Original {
+    /// Its info, with the configuration that it has when it is open.
+    pub(super) info: StreamInfo,
+    pub(super) is_closed: bool,
+    /// That configuration as the server sent it, so that an update keeps the fields that we do not know.
+    open_config: Value,
+}
+
+/// Gets the info of a stream from its leader; `None` if there is no such stream.
+pub(super) async fn stream_info(
+    side: &Side,
+    name: &str,
+    body: &str,
+) -> anyhow::Result<Option<(StreamInfo, Value)>> {
+    #[derive(serde::Deserialize)]
+    struct Response {
+        config: Value,
+    }
+    let reply = side
+        .request(&format!("STREAM.INFO.{name}"), body.as_bytes())
+        .await;
+    let Some(reply) = found(reply, &errors::STREAM_NOT_FOUND)? else {
+        return Ok(None);
+    };
+    let info: StreamInfo = decode(reply.payload())?;
+    // Without a leader a replica answers, and may lack messages.
+    let cluster = info.cluster.as_ref().filter(|_| info.config.num_replicas > 1);
+    if cluster.is_some_and(|cluster| cluster.leader.is_empty()) {
+        return Err(Temporary(format!("stream {name} has no leader on {}", side.label)).into());
+    }
+    let Response { config } = serde_json::from_slice(reply.payload())?;
+    Ok(Some((info, config)))
+}
+
+fn closed_config(open: &Value, name: &str) -> Value {
+    let mut config = open.clone();
+    let replaced = REPLACED
+        .iter()
+        .filter_map(|field| config.as_object_mut()?.remove_entry(*field));
+    let replaced: Map<String, Value> = replaced.collect();
+    config["subjects"] = json!([format!("_NATTERJACK.CLOSED.{name}")]);
+    config["metadata"][CLOSED] = Value::Object(replaced).to_string().into();
+    config
+}
+
+/// Reverts [`closed_config`]. Returns whether `config` was closed.
+fn restore_config(config: &mut Value) -> anyhow::Result<bool> {
+    let metadata = config.get_mut("metadata").and_then(Value::as_object_mut);
+    let Some(saved) = metadata.and_then(|metadata| metadata.remove(CLOSED)) else {
+        return Ok(false);
+    };
+    let replaced: Map<String, Value> = serde_json::from_str(saved.as_str().unwrap_or_default())
+        .with_context(|| format!("the metadata {CLOSED} is invalid"))?;
+    for (field, value) in replaced {
+        config[field] = value;
+    }
+    Ok(true)
+}
+
+impl Original {
+    pub(super) async fn get(old: &Side, name: &str) -> anyhow::Result<Option<Self>> {
+        let Some((mut info, mut open_config)) = stream_info(old, name, "").await? else {
+            return Ok(None);
+        };
+        let is_closed = restore_config(&mut open_config).with_context(|| format!("stream {name}"))?;
+        info.config = from_value(&open_config)?;
+        versioning::strip(&mut info.config.metadata);
+        Ok(Some(Self {
+            info,
+            is_closed,
+            open_config,
+        }))
+    }
+
+    /// Gets all streams but the `excluded` ones.
+    pub(super) async fn get_all(old: &Side, excluded: &[String]) -> anyhow::Result<Originals> {
+        let mut names = old.stream_names().await?;
+        names.retain(|name| !excluded.contains(name));
+        let steps = names
+            .iter()
+            .map(|name| retry(async || Self::get(old, name).await));
+        let all = concurrently(REQUESTS_MAX, steps).await?.into_iter().flatten();
+        Ok(all
+            .map(|original| (original.name().to_owned(), original))
+            .collect())
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.info.config.name
+    }
+
+    pub(super) const fn config(&self) -> &StreamConfig {
+        &self.info.config
+    }
+
+    /// Whether it takes publishes now.
+    pub(super) const fn is_writable(&self) -> bool {
+        !self.is_closed && !self.config().subjects.is_empty() && !self.config().sealed
+    }
+
+    pub(super) async fn close(&self, old: &Side) -> anyhow::Result<()> {
+        self.update(old, &closed_config(&self.open_config, self.name()))
+            .await
+    }
+
+    pub(super) async fn reopen(&self, old: &Side) -> anyhow::Result<()> {
+        self.update(old, &self.open_config).await
+    }
+
+    async fn update(&self, old: &Side, config: &Value) -> anyhow::Result<()> {
+        let (call, body) = (format!("STREAM.UPDATE.{}", self.name()), config.to_string());
+        let update = async || {
+            found(
+                old.request(&call, body.as_bytes()).await,
+                &errors::STREAM_NOT_FOUND,
+            )
+        };
+        retry(update).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closing_is_undone_with_unknown_fields() {
+        let open =
+            json!({"subjects": ["a.>"], "republish": {"dest": "b"}, "future": 1, "metadata": {"k": "v"}});
+        let mut config = closed_config(&open, "S");
+        assert_eq!(config["subjects"], json!(["_NATTERJACK.CLOSED.S"]));
+        assert!(config.get("republish").is_none());
+        assert!(restore_config(&mut config).unwrap());
+        assert_eq!(config, open);
+        assert!(!restore_config(&mut config).unwrap());
+    }
+}

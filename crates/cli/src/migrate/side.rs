@@ -1,0 +1,187 @@
+//! The JetStream API of one account on one side, and which of its errors are worth another attempt.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use natterjack_client::{Client, RequestError};
+use natterjack_jsapi::json::{self, GoFields};
+use natterjack_jsapi::{ApiError, errors};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use crate::connect::without_password;
+use crate::context::{Context, Store};
+use crate::session::{Session, is_api_error, parse_response, sleep};
+use crate::view::output::log;
+
+/// How long a step is repeated. It covers elections and the restart of a server.
+const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Number of streams whose small requests are in flight at a time.
+pub(super) const REQUESTS_MAX: usize = 32;
+
+/// A condition that usually ends by itself, such as a missing leader.
+#[derive(Debug)]
+pub(super) struct Temporary(pub(super) String);
+
+impl std::fmt::Display for Temporary {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Temporary {}
+
+#[derive(Debug)]
+pub(super) struct Side {
+    /// Names it in messages, e.g. `the old side (nats://host)`.
+    pub(super) label: String,
+    pub(super) client: Client,
+    api_prefix: String,
+}
+
+impl Side {
+    /// Connects to `address`: a saved context, or else URLs, to which the connection flags apply.
+    pub(super) async fn open(session: &Session, role: &str, address: &str) -> anyhow::Result<Self> {
+        let is_saved =
+            |store: &Store| address.ends_with(".json") || store.names().iter().any(|name| name == address);
+        let context = match Store::open().ok().filter(is_saved) {
+            Some(store) => store.load(address)?,
+            None => {
+                let mut context = Context::default();
+                context.apply(&session.args);
+                address.clone_into(&mut context.url);
+                context
+            }
+        };
+        Ok(Self {
+            label: format!("the {role} side ({})", without_password(address)),
+            client: session
+                .connect_to(&context)
+                .await
+                .with_context(|| format!("the {role} side"))?,
+            api_prefix: context.api_prefix(),
+        })
+    }
+
+    /// Calls the API, and returns the body of a successful response.
+    pub(super) async fn request(
+        &self,
+        call: &str,
+        body: &[u8],
+    ) -> anyhow::Result<natterjack_client::Message> {
+        #[derive(Deserialize)]
+        struct Response {
+            error: Option<IgnoredAny>,
+        }
+        let reply = async {
+            let reply = self
+                .client
+                .request(format!("{}{call}", self.api_prefix), body)
+                .await?;
+            if serde_json::from_slice::<Response>(reply.payload())?
+                .error
+                .is_some()
+            {
+                parse_response(reply.payload())?;
+            }
+            anyhow::Ok(reply)
+        };
+        reply.await.with_context(|| format!("{call} on {}", self.label))
+    }
+
+    pub(super) async fn call<T: GoFields + Default>(&self, call: &str, body: &[u8]) -> anyhow::Result<T> {
+        decode(self.request(call, body).await?.payload())
+    }
+
+    /// Calls a paged API, and returns the entries of `field` from all pages.
+    pub(super) async fn list(&self, call: &str, field: &str) -> anyhow::Result<Vec<Value>> {
+        let mut all = Vec::new();
+        loop {
+            let body = json!({ "offset": all.len() }).to_string();
+            let mut page: Value =
+                serde_json::from_slice(self.request(call, body.as_bytes()).await?.payload())?;
+            let unanswered = [&page["missing"], &page["offline"]];
+            if let Some(names) = unanswered.into_iter().find(|names| !names.is_null()) {
+                return Err(Temporary(format!("{call} on {} lacks {names}", self.label)).into());
+            }
+            let entries = page[field].as_array_mut().map(std::mem::take).unwrap_or_default();
+            let is_last = entries.is_empty();
+            all.extend(entries);
+            if is_last || all.len() as u64 >= page["total"].as_u64().unwrap_or(0) {
+                return Ok(all);
+            }
+        }
+    }
+
+    pub(super) async fn stream_names(&self) -> anyhow::Result<Vec<String>> {
+        let names = retry(async || self.list("STREAM.NAMES", "streams").await).await?;
+        Ok(names
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect())
+    }
+}
+
+pub(super) fn decode<T: GoFields + Default>(body: &[u8]) -> anyhow::Result<T> {
+    json::from_slice(body).map_err(|error| anyhow!("invalid response: {error}"))
+}
+
+/// Turns the API error `missing` into `None`.
+pub(super) fn found<T>(result: anyhow::Result<T>, missing: &ApiError) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if is_api_error(&error, missing.err_code) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn is_temporary(error: &anyhow::Error) -> bool {
+    let codes = [
+        errors::CLUSTER_NOT_AVAIL,
+        errors::STREAM_OFFLINE,
+        errors::CONSUMER_OFFLINE,
+        // The stream was deleted, or has given its subjects to another. The next attempt starts from its present state.
+        errors::STREAM_NOT_FOUND,
+        errors::STREAM_SUBJECT_OVERLAP,
+        // The response to an earlier fill was lost.
+        errors::stream_wrong_last_sequence(0),
+        errors::stream_store_failed(""),
+    ];
+    error.is::<Temporary>()
+        || error
+            .downcast_ref()
+            .is_some_and(|error| !matches!(error, RequestError::Publish(_)))
+        || codes.iter().any(|code| is_api_error(error, code.err_code))
+}
+
+/// Repeats `step` while it fails for a temporary reason, for up to [`PATIENCE`].
+pub(super) async fn retry<T>(mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut failing_since = None;
+    loop {
+        let started = Instant::now();
+        let error = match step().await {
+            Err(error) if is_temporary(&error) => error,
+            result => return result,
+        };
+        // A step that ran this long has made progress.
+        if failing_since.is_none() || started.elapsed() > PATIENCE / 2 {
+            failing_since = Some(Instant::now());
+            log(format_args!("Trying again: {error:#}"));
+        }
+        if failing_since.is_some_and(|since| since.elapsed() > PATIENCE) {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Runs up to `limit` of `steps` at a time, until one fails. The results are in no particular order.
+pub(super) async fn concurrently<T>(
+    limit: usize,
+    steps: impl IntoIterator<Item = impl Future<Output = anyhow::Result<T>>>,
+) -> anyhow::Result<Vec<T>> {
+    stream::iter(steps).buffer_unordered(limit).try_collect().await
+}

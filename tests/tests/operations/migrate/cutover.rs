@@ -1,0 +1,165 @@
+//! The plan, and the ways in which a cutover can fail and be undone.
+
+use std::time::Duration;
+
+use async_nats::{Client, ConnectOptions};
+use natterjack_tests::{Outcome, Server, eventually, patient, run_within};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+
+use super::{LIMIT, ask, assert_same, create, end, info, migrate, publish_all, sides, start};
+
+const SOON: Duration = Duration::from_secs(30);
+
+#[test]
+fn the_plan_names_what_is_needed_and_changes_nothing() -> Outcome {
+    run_within(LIMIT, async {
+        let old = Server::start().await?;
+        let limited = "accounts { A { jetstream { max_file: 1000 }, users: [{user: a, password: a}] } }, no_auth_user: a";
+        let new = Server::with_config(&format!("{limited}, max_payload: 1000")).await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        create(&before, json!({"name": "BIG", "max_bytes": 5000})).await?;
+        for client in [&before, &after] {
+            create(client, json!({"name": "BOTH"})).await?;
+        }
+        for flags in [&["--plan"][..], &["--cutover", "-f"]] {
+            let done = end(start(old.url(), new.url(), flags)?).await?;
+            assert_eq!(done.status.code(), Some(1));
+            for need in ["jetstream { max_file: 5000 }", "exist on both sides: BOTH"] {
+                assert!(done.stderr.contains(need), "{done:?}");
+            }
+        }
+        let said = migrate(old.url(), new.url(), &["--plan", "--exclude", "BIG,BOTH"]).await?;
+        assert!(
+            said.contains("max_payload: 1048576") && said.contains("Nothing is needed first"),
+            "{said}"
+        );
+        assert_eq!(
+            ask(&after, "STREAM.NAMES", &Value::Null).await?["streams"],
+            json!(["BOTH"])
+        );
+        assert_eq!(info(&before, "BIG").await?["config"]["subjects"], json!(["BIG"]));
+        Ok(())
+    })
+}
+
+/// Starts a cutover that cannot end: the new server is paused as soon as the old one is being closed.
+async fn stuck_cutover(old: &Server, new: &Server, max_pause: &str) -> Outcome<Child> {
+    let mut tool = start(
+        old.url(),
+        new.url(),
+        &["--cutover", "-f", "--max-pause", max_pause],
+    )?;
+    let mut lines = BufReader::new(tool.stderr.as_mut().ok_or("no pipe")?).lines();
+    while !lines
+        .next_line()
+        .await?
+        .ok_or("the tool has ended")?
+        .contains("Closing the old side")
+    {}
+    new.signal(Signal::STOP)?;
+    Ok(tool)
+}
+
+async fn is_closed(client: &Client) -> Outcome<bool> {
+    Ok(info(client, "S").await?["config"]["subjects"] != json!(["s"]))
+}
+
+#[test]
+fn an_unfinished_cutover_is_undone_or_completed() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        create(
+            &before,
+            json!({"name": "S", "subjects": ["s"], "republish": {"src": ">", "dest": "r.>"}}),
+        )
+        .await?;
+
+        // A source that never catches up keeps each cutover waiting for three seconds.
+        create(
+            &before,
+            json!({"name": "BLOCKED", "sources": [{"name": "S"}], "max_msg_size": 1}),
+        )
+        .await?;
+        publish_all(&before, ["s".into()]).await?;
+        let config = info(&before, "S").await?["config"].take();
+
+        let done = end(stuck_cutover(&old, &new, "1s").await?).await?;
+        assert!(
+            done.status.code() == Some(1) && done.stderr.contains("was undone"),
+            "{done:?}"
+        );
+        assert_eq!(info(&before, "S").await?["config"], config);
+        new.signal(Signal::CONT)?;
+
+        for is_undone in [true, false] {
+            publish_all(&before, ["s".into()]).await?;
+            let mut tool = stuck_cutover(&old, &new, "1h").await?;
+            eventually("the close", SOON, || async {
+                Ok(is_closed(&before).await?.then_some(()))
+            })
+            .await?;
+            tool.kill().await?;
+            new.signal(Signal::CONT)?;
+            if is_undone {
+                migrate(old.url(), new.url(), &["--rollback"]).await?;
+                assert_eq!(info(&before, "S").await?["config"], config);
+            }
+        }
+        for _ in 0..2 {
+            let said = migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+            assert!(said.contains("BLOCKED has not caught up with S"), "{said}");
+        }
+        assert_same(&before, &after).await?;
+
+        publish_all(&after, ["s".into()]).await?;
+        let refused = end(start(old.url(), new.url(), &["--rollback"])?).await?;
+        assert!(
+            refused.stderr.contains("that the old one lacks") && is_closed(&before).await?,
+            "{refused:?}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn several_accounts_move_together() -> Outcome {
+    run_within(LIMIT, async {
+        let account =
+            |name| format!("{name} {{ jetstream: enabled, users: [{{user: {name}, password: {name}}}] }}");
+        let (old, new) = sides(
+            None,
+            &format!("accounts {{ {}, {} }}", account("a"), account("b")),
+        )
+        .await?;
+        let url = |server: &Server, user| format!("nats://{user}:{user}@{}", server.address());
+        let connect = |server: &Server, user: &str| {
+            ConnectOptions::with_user_and_password(user.into(), user.into()).connect(server.url().to_owned())
+        };
+        for user in ["a", "b"] {
+            let client = connect(&old, user).await?;
+            create(&client, json!({"name": "S"})).await?;
+            patient::publish(&client, "S", &[], user.into()).await?;
+        }
+        let flags = [
+            "--from",
+            &url(&old, "b"),
+            "--to",
+            &url(&new, "b"),
+            "--cutover",
+            "-f",
+        ];
+        let said = migrate(&url(&old, "a"), &url(&new, "a"), &flags).await?;
+        assert!(
+            said.contains("Moved 2 streams") && !said.contains("a:a"),
+            "{said}"
+        );
+        for user in ["a", "b"] {
+            assert_same(&connect(&old, user).await?, &connect(&new, user).await?).await?;
+        }
+        Ok(())
+    })
+}

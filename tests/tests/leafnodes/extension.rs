@@ -102,3 +102,85 @@ fn lost_leaf_nodes_do_not_cost_the_hub_its_quorum() -> Outcome {
         holds(&client(&edges[0], "a").await?, "CENTRAL", 0, "C1").await
     })
 }
+
+#[test]
+fn a_leaf_node_uses_the_hubs_account_under_another_name() -> Outcome {
+    run_within(LIMIT, async {
+        let (servers, leafnodes) = hub().await?;
+        let leafnodes = leafnodes.replace("account: A", "account: OTHER");
+        let accounts = ACCOUNTS.replace("A {", "OTHER {");
+        let config = format!(
+            "server_name: east, http_port: -1, jetstream {{ extension_hint: will_extend }}\n{accounts}\n{leafnodes}"
+        );
+        let east = start(None, config).await?;
+        healthy(&east).await?;
+        connected(&east, 2).await?;
+        let at_east = client(&east, "a").await?;
+        assert_eq!(create(&at_east, "S").await?["cluster"]["name"], "C1");
+        patient::publish(&at_east, "S", &[], "x".into()).await?;
+        holds(&client(&servers[0], "a").await?, "S", 1, "C1").await
+    })
+}
+
+#[test]
+fn a_leaf_nodes_stream_stays_there_while_another_cluster_leads() -> Outcome {
+    run_within(LIMIT, async {
+        let more =
+            format!("jetstream {{ store_dir: store }}\n{ACCOUNTS}\nleafnodes {{ listen: \"127.0.0.1:-1\" }}");
+        let hub = crate::gateways::clusters(&[(None, "e1", "EAST"), (None, "w1", "WEST")], &more, "").await?;
+        let port = &page(&hub[0], "/varz").await?["leaf"]["port"];
+        let remotes = [("a", "A"), ("s", "SYS")].map(|(user, account)| {
+            format!("{{ url: \"nats://{user}:{user}@127.0.0.1:{port}\", account: {account} }}")
+        });
+        let shop = edge(
+            "shop",
+            &format!(
+                "leafnodes {{ reconnect: \"100ms\", remotes: [{}] }}",
+                remotes.join(", ")
+            ),
+        )
+        .await?;
+        let admin = client(&hub[0], "s").await?;
+        eventually("a leader in WEST", KNOWN * 6, || async {
+            let is_west = page(&hub[1], "/jsz").await?["meta_cluster"]["leader"] == "w1";
+            if !is_west {
+                patient::api(
+                    &admin,
+                    "META.LEADER.STEPDOWN",
+                    r#"{"placement":{"cluster":"WEST"}}"#,
+                )
+                .await?;
+            }
+            Ok(is_west.then_some(()))
+        })
+        .await?;
+        assert_eq!(
+            create(&client(&shop, "a").await?, "SALES").await?["cluster"]["leader"],
+            "shop"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_hubs_default_domain_may_be_its_own_and_served_by_a_leaf_node() -> Outcome {
+    run_within(LIMIT, async {
+        let (port, common) = (free_ports(1)?[0], "http_port: -1, jetstream { domain: D }");
+        let accounts = ACCOUNTS.replace("jetstream: enabled,", "");
+        let listening = format!("default_js_domain {{ A: D }}, leafnodes {{ listen: \"127.0.0.1:{port}\" }}");
+        let hub = start(None, format!("{common}\n{accounts}\n{listening}")).await?;
+        let remote =
+            format!("leafnodes {{ remotes: [{{ url: \"nats://a:a@127.0.0.1:{port}\", account: A }}] }}");
+        let leaf = start(None, format!("{common}\n{ACCOUNTS}\n{remote}")).await?;
+        connected(&hub, 1).await?;
+        assert_eq!(
+            create(&client(&hub, "a").await?, "S").await?["error"],
+            Value::Null
+        );
+        assert_eq!(
+            patient::api(&client(&leaf, "a").await?, "STREAM.NAMES", "").await?["streams"],
+            json!(["S"])
+        );
+        Ok(())
+    })
+}

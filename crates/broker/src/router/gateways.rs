@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use natterjack_net::clock;
+use natterjack_proto::headers::{self, Headers};
 use natterjack_proto::route::Forwarded;
+use natterjack_subject::routable::is_argument;
 use natterjack_subject::sublist::MatchSet;
 
 use super::NextHop;
@@ -15,6 +17,12 @@ use crate::link::api_interest::is_meta_request;
 use crate::link::gateway::link::Gateway;
 use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::to_routed;
+
+/// Header that names the leaf node's cluster in a request that places a stream. Unlike a route, a gateway does not tell
+/// the next server where a message came from.
+const LEAF_CLUSTER_HEADER: &str = "Natterjack-Leaf-Cluster";
+/// The requests that place a stream.
+const PLACING_REQUESTS: [&[u8]; 2] = [b"$JS.API.STREAM.CREATE.", b"$JS.API.STREAM.UPDATE."];
 
 /// Prefix of ack subjects, which are routed by interest.
 const ACK: &[u8] = b"$JS.ACK.";
@@ -136,7 +144,11 @@ impl Dispatcher {
 
     /// The sender's cluster, if `message` comes from another known cluster.
     pub fn cluster_of(&self, message: &Routed<'_>) -> Option<String> {
+        let leaf_cluster = || Headers::new(message.headers()).get(LEAF_CLUSTER_HEADER);
         match (message.gateway_reply, message.via) {
+            (Some(_), _) if let Some(name) = leaf_cluster() => {
+                Some(String::from_utf8_lossy(name).into_owned())
+            }
             (Some(reply), _) => self
                 .broker
                 .gateways
@@ -186,10 +198,35 @@ impl Dispatcher {
         match self.gateway_reply_subject(message) {
             None => gateway.forward(&account.name, to, queues, message),
             Some(reply) => {
-                let reply = Some(&*reply);
-                gateway.forward(&account.name, to, queues, &Routed { reply, ..*message })
+                let mut prefixed = Routed {
+                    reply: Some(&reply),
+                    ..*message
+                };
+                let body = self.with_leaf_cluster(message);
+                if let Some(body) = &body {
+                    prefixed.headers_len = body.len() - message.payload().len();
+                    (prefixed.body, prefixed.shared) = (body, None);
+                }
+                gateway.forward(&account.name, to, queues, &prefixed)
             }
         }
+    }
+
+    /// The headers and payload of a leaf node's request that places a stream, with [`LEAF_CLUSTER_HEADER`].
+    fn with_leaf_cluster(&self, message: &Routed<'_>) -> Option<Vec<u8>> {
+        let is_placing = PLACING_REQUESTS
+            .iter()
+            .any(|prefix| message.subject.starts_with(prefix));
+        let cluster = is_placing
+            .then(|| self.cluster_of(message))?
+            .filter(|name| is_argument(name.as_bytes()))?;
+        let mut body = Vec::new();
+        Headers::new(message.headers())
+            .copy_without(&mut body, |name| name == LEAF_CLUSTER_HEADER.as_bytes());
+        headers::push(&mut body, LEAF_CLUSTER_HEADER, cluster.as_bytes());
+        headers::finish(&mut body);
+        body.extend_from_slice(message.payload());
+        Some(body)
     }
 }
 

@@ -93,13 +93,14 @@ pub(super) fn offers(broker: &Broker) -> bool {
     can_share(broker) && (broker.peers.get().is_some() || !broker.options.jetstream.enabled)
 }
 
-/// Whether the link that `connect` opens to this hub carries the JetStream API. Streams belong to accounts by name, so
-/// the account must have the same name on both sides.
+/// Whether the link that `connect` opens to this hub carries the JetStream API. The system account must have the
+/// same name on both sides. Under any other name, the leaf node's clients use the streams of the hub's account.
 pub(super) fn accepts(broker: &Broker, account: &Account, connect: &LeafConnect) -> bool {
+    let is_system = |name: &str| name == broker.system_account();
     connect.nj_extends
         && offers(broker)
         && connect.domain == broker.options.jetstream.domain
-        && *connect.remote_account == *account.name
+        && is_system(&connect.remote_account) == is_system(&account.name)
 }
 
 /// Whether this server is a voter of a meta group, which it must not leave for the hub's. `None` until the store is

@@ -27,12 +27,14 @@ pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 
 /// Number of streams or consumers from which their metrics are written without holding up other tasks.
 const BLOCKING_ROWS_MIN: usize = 200;
+const PREFIX_BYTES_MAX: usize = 64;
 
 /// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server, and `consumers=false` those of single
 /// consumers.
 pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpError> {
     let each_consumer = query.text("consumers").is_none() || query.flag("consumers")?;
     let mut page = Metrics::default();
+    page.exporter_prefix = exporter_prefix(query)?;
     put_process(&mut page, &server.broker);
     put_server(&mut page, &server.broker);
     if let Some(jetstream) = server.jetstream() {
@@ -57,6 +59,22 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
         exporter::put(&mut page, server, query.flag("connz_detailed")?, each_consumer).await?;
     }
     Ok(page.into_text())
+}
+
+/// The `prefix` parameter, which acts as the exporter's flag of that name.
+fn exporter_prefix(query: &Query) -> Result<Option<String>, HttpError> {
+    let is_valid = |prefix: &str| {
+        let is_name = prefix.starts_with(|c: char| c.is_ascii_alphabetic())
+            && prefix.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        // The server's own metrics have some of the same names.
+        is_name && prefix.len() <= PREFIX_BYTES_MAX && !prefix.starts_with("natterjack")
+    };
+    match query.text("prefix").map(|prefix| prefix.trim_end_matches('_')) {
+        Some(prefix) if !is_valid(prefix) => Err(super::bad_request(
+            "prefix must be a short metric name other than natterjack".into(),
+        )),
+        prefix => Ok(prefix.map(str::to_owned)),
+    }
 }
 
 fn put_health(page: &mut Metrics, is_healthy: bool) {

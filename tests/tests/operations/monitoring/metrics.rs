@@ -500,3 +500,34 @@ async fn promtool_accepts_the_alert_rules_and_the_dashboards_queries() -> Outcom
     assert!(is_valid, "{output}");
     Ok(())
 }
+
+#[test]
+fn a_prefix_renames_the_exporters_metrics() -> Outcome {
+    run_within(LIMIT, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let server = with_repeated_source().await?;
+        let page = scrape(&server, "/metrics?prefix=nats").await?;
+        for name in [
+            "nats_varz_mem{",
+            "nats_healthz_status{",
+            "nats_connz_in_msgs{",
+            "nats_stream_total_messages{",
+        ] {
+            assert!(page.lines().any(|line| line.starts_with(name)), "{name}");
+        }
+        assert!(
+            !page
+                .lines()
+                .any(|line| line.starts_with("gnatsd_") || line.starts_with("jetstream_"))
+        );
+        assert!(
+            server
+                .page("/metrics?prefix=a%0Ab")
+                .await?
+                .contains("400 Bad Request")
+        );
+        Ok(())
+    })
+}

@@ -265,7 +265,7 @@ impl Metrics {
             if values.peek().is_none() {
                 continue;
             }
-            let name = format!("{prefix}_{name}");
+            let name = self.exporter_name(prefix, name);
             self.begin_unprefixed(&name, "gauge");
             for (labels, value) in values {
                 self.row(&name, labels, value);
@@ -291,7 +291,7 @@ impl Metrics {
             if SKIPPED.contains(&path) {
                 continue;
             }
-            let name = format!("{prefix}_{path}");
+            let name = self.exporter_name(prefix, path);
             match value {
                 Value::Object(_) => self.put_fields(prefix, path, value, id, written),
                 _ if !written.insert(name.clone()) => {}
@@ -335,7 +335,10 @@ pub(super) async fn put(
     ] {
         let (_, health) = healthz::check(server, &Query::parse(query), false);
         let status = text(&health["status"]);
-        let (is_ok, name) = (status == "ok", format!("gnatsd_{name}_status"));
+        let (is_ok, name) = (
+            status == "ok",
+            page.exporter_name(&format!("gnatsd_{name}"), "status"),
+        );
         page.begin_unprefixed(&name, "gauge");
         page.sample(&name, &[("server_id", id)], u8::from(!is_ok));
         let name = format!("{name}_value");
@@ -382,7 +385,7 @@ fn put_connections(page: &mut Metrics, broker: &Broker, each: bool) -> Result<()
     });
     let single: Vec<Item<'_>> = single.collect();
     for metric in TRAFFIC {
-        let name = format!("gnatsd_connz_{metric}");
+        let name = page.exporter_name("gnatsd_connz", metric);
         let kind = if metric.starts_with("in_") || metric.starts_with("out_") {
             "counter"
         } else {

@@ -40,16 +40,28 @@ pub(super) type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
 
 /// The response text under construction.
 #[derive(Default)]
-pub(super) struct Metrics(String);
+pub(super) struct Metrics {
+    text: String,
+    /// Replaces `gnatsd` and `jetstream` at the start of the exporter's names.
+    pub(super) exporter_prefix: Option<String>,
+}
 
 impl Metrics {
     pub(super) fn into_text(self) -> String {
-        self.0
+        self.text
+    }
+
+    /// The name of the exporter's metric `rest` in `group`, such as `gnatsd_varz`.
+    pub(super) fn exporter_name(&self, group: &str, rest: &str) -> String {
+        match (&self.exporter_prefix, group.split_once('_')) {
+            (Some(prefix), Some((_, subsystem))) => format!("{prefix}_{subsystem}_{rest}"),
+            _ => format!("{group}_{rest}"),
+        }
     }
 
     fn header(&mut self, name: &str, help: &str, kind: &str) {
         // Writing to a `String` cannot fail.
-        let _infallible = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        let _infallible = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
 
     /// Writes the HELP and TYPE lines of a metric. A name that ends in `_total` is a counter, any other a gauge.
@@ -77,8 +89,8 @@ impl Metrics {
     /// Writes a sample under `name`, without adding a prefix.
     pub(super) fn row(&mut self, name: &str, labels: &Labels, value: impl Display) {
         let _infallible = match labels.0.as_str() {
-            "" => writeln!(self.0, "{name} {value}"),
-            labels => writeln!(self.0, "{name}{{{labels}}} {value}"),
+            "" => writeln!(self.text, "{name} {value}"),
+            labels => writeln!(self.text, "{name}{{{labels}}} {value}"),
         };
     }
 
@@ -142,6 +154,6 @@ mod tests {
         let expected = "# HELP natterjack_syncs_total Syncs.\n# TYPE natterjack_syncs_total counter\nnatterjack_syncs_total 3\n\
             # HELP natterjack_stream_messages Messages.\n# TYPE natterjack_stream_messages gauge\n\
             natterjack_stream_messages{account=\"A\\\"\\\\\",stream=\"S\\n\"} 7\n";
-        assert_eq!(page.0, expected);
+        assert_eq!(page.text, expected);
     }
 }

@@ -80,6 +80,7 @@ enum Id {
     HttpPort,
     Config,
     Check,
+    TestReload,
     Signal,
     ClientAdvertise,
     PortsFileDir,
@@ -150,6 +151,7 @@ const FLAGS: &[Flag] = &[
     value(&["m", "http_port"], Id::HttpPort),
     value(&["c", "config"], Id::Config),
     switch(&["t"], Id::Check),
+    value(&["test_reload"], Id::TestReload),
     value(&["sl", "signal"], Id::Signal),
     value(&["client_advertise"], Id::ClientAdvertise),
     value(&["ports_file_dir"], Id::PortsFileDir),
@@ -234,7 +236,8 @@ fn refused(text: String) -> Command {
 }
 
 fn check_value(flag: &Flag, name: &str, value: &str) -> Result<(), String> {
-    if flag.switch && parse_bool(value).is_none() {
+    let is_optional = flag.id == Id::TlsVerify && value.eq_ignore_ascii_case("optional");
+    if flag.switch && parse_bool(value).is_none() && !is_optional {
         return Err(format!(
             "invalid boolean value {value:?} for -{name}: parse error"
         ));
@@ -355,6 +358,14 @@ fn finish(mut flags: Flags) -> Command {
         }
         return Command::Check(Box::new(flags));
     }
+    if flags.reload_target().is_some() {
+        let text = "nats-server: --test_reload can only be used together with -t".into();
+        return Command::Refused {
+            text,
+            usage: false,
+            status: 1,
+        };
+    }
     Command::Run(Box::new(flags))
 }
 
@@ -377,6 +388,13 @@ impl Flags {
     #[must_use]
     pub fn explains(&self) -> bool {
         self.last(Id::Explain).and_then(parse_bool).unwrap_or(false)
+    }
+
+    /// The configuration file of `--test_reload`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reload_target(&self) -> Option<&str> {
+        self.last(Id::TestReload).filter(|file| !file.is_empty())
     }
 
     /// The flag that was given for a key of the configuration file, with its value.
@@ -452,7 +470,13 @@ impl Flags {
                 Id::User => options.authorization.user = Some(value.clone()),
                 Id::Pass => options.authorization.password = Some(value.clone()),
                 Id::Auth => options.authorization.token = Some(value.clone()),
-                Id::Config | Id::Check | Id::Signal | Id::Version | Id::Help | Id::HelpTls => {}
+                Id::Config
+                | Id::Check
+                | Id::TestReload
+                | Id::Signal
+                | Id::Version
+                | Id::Help
+                | Id::HelpTls => {}
                 Id::Explain => {}
                 // Not part of `Options`: see `apply_to`.
                 Id::HttpsPort
@@ -538,6 +562,9 @@ impl Flags {
             certificates: vec![pair],
             ca_file: file(Id::TlsCaCert),
             verify: is_on(Id::TlsVerify) == Some(true),
+            verify_if_given: self
+                .last(Id::TlsVerify)
+                .is_some_and(|value| value.eq_ignore_ascii_case("optional")),
             // nats-server replaces only the handshake configuration and keeps these options.
             map: tls.map,
             timeout_ns: tls.timeout_ns,

@@ -11,8 +11,12 @@ use natterjack_net::log;
 
 use crate::configuration::ConfigSource;
 use crate::process::{run, signal};
+use crate::reload;
 use crate::server::GIT_COMMIT;
 use crate::tools::{fsck, migrate};
+
+/// Exit status of `--test_reload` for a change that needs a restart.
+const RESTART_REQUIRED: u8 = 3;
 
 pub(crate) fn print_stdout(text: &str) {
     let _ignored = writeln!(std::io::stdout().lock(), "{text}");
@@ -103,14 +107,25 @@ fn print_version(program: &str) -> ExitCode {
 
 fn check_file(flags: Flags) -> ExitCode {
     let file = flags.config.clone().unwrap_or_default();
-    match ConfigSource::command_line(flags).strict().load() {
-        Ok((settings, _)) => {
-            let digest = &settings.options.config_digest;
-            print_stderr(&format!(
-                "nats-server: configuration file {file} is valid ({digest})"
-            ));
-            ExitCode::SUCCESS
+    let settings = match ConfigSource::command_line(flags.clone()).strict().load() {
+        Ok((settings, _)) => settings,
+        Err(error) => return fail(error),
+    };
+    let digest = &settings.options.config_digest;
+    let mut verdict = format!("nats-server: configuration file {file} is valid ({digest})");
+    if let Some(target) = flags.reload_target() {
+        let mut updated_flags = flags.clone();
+        updated_flags.config = Some(target.to_owned());
+        let updated = match ConfigSource::command_line(updated_flags).load() {
+            Ok((updated, _)) => updated,
+            Err(error) => return fail(error),
+        };
+        if let Err(error) = reload::check::between(&settings, updated) {
+            print_stderr(&format!("nats-server: {error}"));
+            return ExitCode::from(RESTART_REQUIRED);
         }
-        Err(error) => fail(error),
+        verdict = format!("{verdict}\nnats-server: configuration file {target} can be reloaded");
     }
+    print_stderr(&verdict);
+    ExitCode::SUCCESS
 }

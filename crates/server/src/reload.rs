@@ -4,6 +4,8 @@
 //! loads certificates and OCSP staples, rejects changes that need a restart, and opens the new log destination. Only
 //! then does it swap in the new [`ActiveConfig`], update routes and leaf nodes, and revalidate all connections.
 
+pub(crate) mod check;
+
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,11 +17,12 @@ use natterjack_broker::link::{leaf, route};
 use natterjack_broker::{ocsp, operator};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
-use natterjack_config::{Gateways, Options, Settings, changes};
+use natterjack_config::{Options, Settings, changes};
 use natterjack_frontend::mqtt;
 use natterjack_net::tls::{ClientTls, LoadedTls};
 use natterjack_net::{clock, log};
 
+use self::check::Links;
 use crate::configuration::ConfigError;
 use crate::error::Cause;
 use crate::process::ports;
@@ -80,7 +83,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let staplers = ocsp::staple::enable(&updated.options, &tls).await;
     let staplers = staplers.map_err(resource)?;
     let cluster = updated.cluster.clone();
-    check_links(broker, &mut updated)?;
+    Links::of(broker, &broker.config.load()).check(&mut updated)?;
     let gateway_block = updated.gateways.take();
     let leafnodes = updated.leafnodes.take().unwrap_or_default();
     let leafs = broker.leafnodes.get();
@@ -211,18 +214,6 @@ pub(crate) fn prepare_tls(broker: &Arc<Broker>, tls: &LoadedTls) {
     broker.operator.resolver_tls.store(tls.resolver.clone());
 }
 
-/// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.
-fn check_links(broker: &Broker, updated: &mut Settings) -> Result<(), ReloadError> {
-    if !is_same_cluster(broker, updated) {
-        return Err(ReloadError::BlockChanged("cluster"));
-    }
-    if !is_same_websocket(broker, updated) {
-        return Err(ReloadError::BlockChanged("websocket"));
-    }
-    let previous = broker.gateways.get().map(|gateways| &gateways.options);
-    Gateways::check_reload(previous, updated.gateways.as_ref()).map_err(unsupported)
-}
-
 /// Log lines for the TLS changes, which may also change the authentication timeout.
 fn tls_changes(
     previous: &ActiveConfig,
@@ -238,51 +229,6 @@ fn tls_changes(
         lines.insert(0, format!("Reloaded: authorization timeout = {seconds}"));
     }
     Ok(lines)
-}
-
-/// Whether the cluster block is unchanged, apart from what [`route::reload`] applies. Certificates may change, and
-/// apply to new routes. TLS cannot be turned on or off, since all servers must agree on it.
-fn is_same_cluster(broker: &Broker, updated: &mut Settings) -> bool {
-    match (broker.cluster.get(), &mut updated.cluster) {
-        (None, None) => true,
-        (None, Some(updated)) => updated.port == 0,
-        (Some(cluster), Some(updated)) if updated.tls.is_some() == cluster.options.tls.is_some() => {
-            let previous = &cluster.options;
-            updated.tls.clone_from(&previous.tls);
-            updated.routes.clone_from(&previous.routes);
-            updated.compression.clone_from(&previous.compression);
-            updated.pool_size = previous.pool_size;
-            updated.accounts.clone_from(&previous.accounts);
-            updated.advertise.clone_from(&previous.advertise);
-            updated.no_advertise = previous.no_advertise;
-            updated.connect_retries = previous.connect_retries;
-            updated.connect_backoff = previous.connect_backoff;
-            updated.auth_timeout_ns = previous.auth_timeout_ns;
-            (updated.write_deadline_ns, updated.write_retry) =
-                (previous.write_deadline_ns, previous.write_retry);
-            updated.rtt_thresholds = previous.rtt_thresholds;
-            (updated.ping_interval_ns, updated.ping_max) = (previous.ping_interval_ns, previous.ping_max);
-            updated.user.clone_from(&previous.user);
-            updated.password.clone_from(&previous.password);
-            (updated.import, updated.export) = (previous.import.clone(), previous.export.clone());
-            *updated == cluster.options
-        }
-        _ => false,
-    }
-}
-
-/// Whether the WebSocket block is unchanged, apart from its certificates.
-fn is_same_websocket(broker: &Broker, updated: &Settings) -> bool {
-    let config = broker.config.load();
-    match (&config.tls.websocket, &updated.websocket) {
-        (None, None) => true,
-        (Some(port), Some(updated)) if updated.tls.is_some() == port.options.tls.is_some() => {
-            let mut updated = updated.clone();
-            updated.tls.clone_from(&port.options.tls);
-            updated == port.options
-        }
-        _ => false,
-    }
 }
 
 /// Writes the PID file and the ports file if their configured locations have changed.

@@ -112,3 +112,64 @@ fn failed_reconnects_are_logged_as_often_as_configured() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_silent_link_is_closed_by_the_pings_of_its_block() -> Outcome {
+    run_within(LIMIT, async {
+        for (link, path) in [(Link::Gateway, "/gatewayz"), (Link::Leaf, "/leafz")] {
+            let (near, far) = linked(link, "", "ping_interval: \"100ms\", ping_max: 3").await?;
+            eventually("the link", KNOWN, || async {
+                Ok(near.page(path).await?.contains("in_msgs").then_some(()))
+            })
+            .await?;
+            far.signal(Signal::STOP)?;
+            logged(&near, "Stale Connection").await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn health_can_require_the_leaf_remotes() -> Outcome {
+    run_within(LIMIT, async {
+        let (near, mut far) = linked(Link::Leaf, "", "").await?;
+        let has = async |text: &str| {
+            let path = "/healthz?leaf-remotes-connected=true";
+            eventually(text, KNOWN, || async {
+                Ok(near.page(path).await?.contains(text).then_some(()))
+            })
+            .await
+        };
+        has("200 OK").await?;
+        far.kill().await?;
+        has("is not connected").await?;
+        assert_eq!(page(&near, "/healthz").await?["status"], "ok");
+        Ok(())
+    })
+}
+
+#[test]
+fn account_hashes_are_resolved_in_mappings_imports_and_deny_lists() -> Outcome {
+    run_within(LIMIT, async {
+        let accounts = r#"accounts {
+          A { users: [{user: a, password: a}], mappings { "in.*": "out.{{account-hash()}}.{{wildcard(1)}}" }
+              exports: [{stream: "out.{{account-hash()}}.*"}] }
+          B { users: [{user: b, password: b}]
+              imports: [{stream: {account: A, subject: "out.{{account-hash-import()}}.*"}, prefix: "{{account-hash()}}"}] } }"#;
+        let remote = r#"{ url: "nats://a:a@127.0.0.1:PORT", account: A, deny_imports: "*.{{account-hash-leaf-remote()}}.secret" }"#;
+        let (hub, leaf) = crate::linked((None, None), accounts, remote).await?;
+        let (publisher, reader) = (crate::client(&hub, "a").await?, crate::client(&leaf, "b").await?);
+        let mut heard = reader.subscribe("*.out.>").await?;
+        eventually("a message", KNOWN, || async {
+            for subject in ["in.secret", "in.public"] {
+                publisher.publish(subject, Bytes::new()).await?;
+            }
+            Ok((page(&leaf, "/varz").await?["out_msgs"] != 0).then_some(()))
+        })
+        .await?;
+        let message = futures_util::StreamExt::next(&mut heard).await.ok_or("closed")?;
+        // The hashes that nats-server gives the accounts B and A.
+        assert_eq!(message.subject.as_str(), "b2oh2L6w.out.NUmM6cRx.public");
+        Ok(())
+    })
+}

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use natterjack_subject::transform::Mapping;
+use natterjack_subject::transform::account::AccountFunctions;
 use serde::Deserialize;
 
 use super::account::AccountClaims;
@@ -81,12 +82,24 @@ impl Claims<AccountClaims> {
         check::issues(&self.subject, &self.body)
     }
 
+    /// Replaces the account functions in the exports and imports. As in nats-server, an entry with an invalid one is left out.
+    fn expand_functions(&mut self) {
+        let own = AccountFunctions::of(&self.subject);
+        self.body
+            .exports
+            .retain_mut(|export| own.expand_all([&mut export.subject]).is_ok());
+        self.body.imports.retain_mut(|import| {
+            let subjects = [&mut import.subject, &mut import.local_subject, &mut import.to];
+            own.importing_from(&import.account).expand_all(subjects).is_ok()
+        });
+    }
+
     /// Errors of the mappings that cannot be applied. The account works without them.
     #[must_use]
     pub fn mapping_errors(&self) -> Vec<String> {
         let mappings = self.body.mappings.iter();
         mappings
-            .filter_map(|(source, to)| check::mapping(source, to).err())
+            .filter_map(|(source, to)| check::mapping(&self.subject, source, to).err())
             .collect()
     }
 }
@@ -112,7 +125,9 @@ impl Tenant {
         let mappings = &self.claims.body.mappings;
         mappings
             .iter()
-            .filter_map(|(source, destinations)| check::mapping(source, destinations).ok())
+            .filter_map(|(source, destinations)| {
+                check::mapping(&self.claims.subject, source, destinations).ok()
+            })
             .collect()
     }
 
@@ -287,7 +302,7 @@ impl Trust {
     /// All errors, with nats-server's texts.
     pub fn read(&self, token: &str) -> Result<Tenant, Vec<String>> {
         let one = |error: &str| vec![error.to_owned()];
-        let claims: Claims<AccountClaims> =
+        let mut claims: Claims<AccountClaims> =
             decode(token).map_err(|error: JwtError| one(&error.to_string()))?;
         if !self.has_issuer(&claims.issuer) {
             return Err(one("Account JWT not signed by trusted operator"));
@@ -296,6 +311,7 @@ impl Trust {
         if !issues.is_empty() {
             return Err(issues);
         }
+        claims.expand_functions();
         let rules = &claims.body.default_permissions;
         let default = permissions(&rules.publish, &rules.subscribe, rules.responses.as_ref());
         Ok(Tenant {

@@ -185,7 +185,7 @@ impl Login {
         {
             return Err(revalidate::deny_unpinned(&self.conn));
         }
-        let is_verified = endpoint.is_some_and(|tls| tls.options.verify);
+        let is_verified = endpoint.is_some_and(|tls| tls.options.verifies_presented());
         let presented = &self.presented;
         let attempt = Attempt {
             kind: self.conn.connection_type(),

@@ -164,6 +164,25 @@ pub fn check_reload(
     trust: Option<&Trust>,
     resolver: Option<&Resolver>,
 ) -> Result<(), ReloadError> {
+    let before = broker.config.load().trust.clone();
+    check_unchanged(
+        (before.as_deref(), broker.operator.resolver.get()),
+        (trust, resolver),
+    )?;
+    let Some(trust) = trust else { return Ok(()) };
+    // Skipped for a cache resolver, which would get back the accounts that it has evicted.
+    let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
+    full.map_or(Ok(()), |resolver| Ok(store_preloaded(trust, resolver)?))
+}
+
+/// Checks that two configurations have the same operators and resolver.
+///
+/// # Errors
+/// The one that differs.
+pub fn check_unchanged(
+    (before, previous_resolver): (Option<&Trust>, Option<&Resolver>),
+    (trust, resolver): (Option<&Trust>, Option<&Resolver>),
+) -> Result<(), ReloadError> {
     let unsupported = |name, old: &dyn Debug, new: &dyn Debug| {
         Err(ReloadError::Unsupported {
             name,
@@ -171,8 +190,7 @@ pub fn check_reload(
             new: format!("{new:?}"),
         })
     };
-    let before = broker.config.load().trust.clone();
-    let is_same = match (&before, trust) {
+    let is_same = match (before, trust) {
         (None, None) => true,
         (Some(before), Some(after)) => before.has_same_operators(after),
         _ => false,
@@ -184,15 +202,12 @@ pub fn check_reload(
                 .map(|operator| operator.subject.clone())
                 .collect::<Vec<_>>()
         };
-        return unsupported("TrustedOperators", &keys(before.as_deref()), &keys(trust));
+        return unsupported("TrustedOperators", &keys(before), &keys(trust));
     }
-    let Some(trust) = trust else { return Ok(()) };
-    if broker.operator.resolver.get() != resolver {
-        return unsupported("AccountResolver", &broker.operator.resolver.get(), &resolver);
+    if trust.is_some() && previous_resolver != resolver {
+        return unsupported("AccountResolver", &previous_resolver, &resolver);
     }
-    // Skipped for a cache resolver, which would get back the accounts that it has evicted.
-    let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
-    full.map_or(Ok(()), |resolver| Ok(store_preloaded(trust, resolver)?))
+    Ok(())
 }
 
 /// Fetches the JWT of the system account if it is missing.

@@ -16,6 +16,7 @@ Server Options:
     -ms, --https_port <port>         Monitoring over HTTPS on this port
     -c, --config <file>              Configuration file
     -t                               Check the configuration file and exit
+        --test_reload <file>         With -t: check that a reload can change to this file (3: needs a restart)
         --explain-config             List each option with its value and origin, and exit
     -sl, --signal <signal>[=<pid>]   Send a signal to a running server:
                                      ldm, stop, quit, term, reopen, reload
@@ -49,7 +50,7 @@ TLS Options:
         --tls                        Clients must use TLS
         --tlscert <file>             Server certificate (PEM)
         --tlskey <file>              Private key of the server certificate (PEM)
-        --tlsverify                  Clients must present a certificate
+        --tlsverify[=optional]       Clients must, or may, present a certificate
         --tlscacert <file>           CA certificates for verifying clients
 
 Cluster Options:

@@ -118,6 +118,14 @@ fn check_block(old: &LeafNodes, new: &LeafNodes) -> Result<(), String> {
         go_duration(old.dial_timeout_ns),
         go_duration(new.dial_timeout_ns),
     )?;
+    let interval = |leafnodes: &LeafNodes| go_duration(leafnodes.pings.interval_ns.unwrap_or(0));
+    require_unchanged("", "PingInterval", interval(old), interval(new))?;
+    require_unchanged(
+        "",
+        "MaxPingsOut",
+        old.pings.max.unwrap_or(0),
+        new.pings.max.unwrap_or(0),
+    )?;
     require_unchanged("", "MinVersion", &old.min_version, &new.min_version)?;
     require_unchanged("", "IsolateLeafnodeInterest", old.isolate, new.isolate)?;
     require_unchanged("", "TLS", old.tls.is_some(), new.tls.is_some())

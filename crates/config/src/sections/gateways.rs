@@ -81,3 +81,14 @@ pub(crate) fn remotes(value: &Value, f: &mut Diagnostics) -> Vec<Remote> {
 pub(crate) fn servers(value: &Value, f: &mut Diagnostics) -> Vec<crate::topology::cluster::RouteUrl> {
     urls("gateway", Remote::url, value, f)
 }
+
+/// Reads `ping_interval` in nanoseconds, and warns if it exceeds the maximum for gateways.
+pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Diagnostics) -> Option<u64> {
+    let interval = f.duration(key, value).filter(|ns| *ns > 0);
+    if interval.is_some_and(|ns| ns > Gateways::PING_INTERVAL_NS_MAX) {
+        let text = "Gateway 'ping_interval' will reset to 15s which is the max for gateways";
+        f.warnings
+            .push(format!("{}: {text}", crate::loader::walk::position(value)));
+    }
+    interval
+}

@@ -6,6 +6,7 @@ use natterjack_auth::{User, creds, nkey};
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 use natterjack_subject::is_valid_subject;
+use natterjack_subject::transform::account::AccountFunctions;
 
 use crate::loader::walk::Diagnostics;
 use crate::options::Secret;
@@ -361,6 +362,14 @@ pub(crate) fn denied(key: &str, value: &Value, f: &mut Diagnostics) -> Vec<Strin
         .find(|subject| !is_valid_subject(subject.as_bytes()))
     {
         f.error(value, format!("subject {wrong:?} is not a valid subject"));
+    }
+    // The accounts are filled in for each connection.
+    let functions = AccountFunctions::of("").linked_to("");
+    if let Some(error) = subjects
+        .iter()
+        .find_map(|subject| functions.expand(subject).err())
+    {
+        f.error(value, format!("invalid {key}: {error}"));
     }
     subjects
 }

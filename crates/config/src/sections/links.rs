@@ -3,6 +3,7 @@
 use natterjack_auth::account::{Draft as Account, Export, Import, Kind, Latency, Links, Responses};
 use natterjack_conf::{Kind as Type, Value};
 use natterjack_jsapi::Nanos;
+use natterjack_subject::transform::account::AccountFunctions;
 
 use crate::loader::walk::Diagnostics;
 use crate::options;
@@ -21,6 +22,7 @@ pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Diagnostic
                 _ => {}
             }
         }
+        expand_functions(account).for_each(|error| f.error(value, error));
     }
     if !f.errors.is_empty() {
         return Links::default();
@@ -29,6 +31,29 @@ pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Diagnostic
         errors.iter().for_each(|error| f.error(value, error));
         Links::default()
     })
+}
+
+/// Replaces the account functions in the exports and imports of `account`, and returns the errors.
+fn expand_functions(account: &mut Account) -> impl Iterator<Item = String> {
+    let own = AccountFunctions::of(&account.account);
+    let exports = account.exports.iter_mut().filter_map(move |export| {
+        let error = own.expand_all([&mut export.subject]).err()?;
+        Some(format!(
+            "Error adding {} export {:?}: {error}",
+            export.kind.name(),
+            export.subject
+        ))
+    });
+    let imports = account.imports.iter_mut().filter_map(move |import| {
+        let subjects = [&mut import.subject, &mut import.prefix, &mut import.to];
+        let error = own.importing_from(&import.account).expand_all(subjects).err()?;
+        Some(format!(
+            "Error adding {} import {:?}: {error}",
+            import.kind.name(),
+            import.subject
+        ))
+    });
+    exports.chain(imports)
 }
 
 /// Reads a list of exports or imports with the keys of `section`. `plural` and `name` are used in errors.

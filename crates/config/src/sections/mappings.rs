@@ -2,12 +2,13 @@
 
 use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_subject;
+use natterjack_subject::transform::account::AccountFunctions;
 use natterjack_subject::transform::{Mapping, MappingError};
 
 use crate::loader::walk::Diagnostics;
 
-/// Reads a mappings block.
-pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Vec<Mapping> {
+/// Reads the mappings block of `account`.
+pub(crate) fn read(account: &str, value: &Value, f: &mut Diagnostics) -> Vec<Mapping> {
     let mut mappings = Vec::new();
     let Some(map) = value.as_map() else {
         f.mismatch(value, "map[string]interface {}");
@@ -28,10 +29,16 @@ pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Vec<Mapping> {
                 None
             }
         };
-        let Some(destinations) = destinations else {
+        let Some(mut destinations) = destinations else {
             continue;
         };
-        match Mapping::new(source, &destinations) {
+        let mut expanded = source.clone();
+        let subjects = destinations.iter_mut().map(|(destination, ..)| destination);
+        if let Err(error) = AccountFunctions::of(account).expand_all(subjects.chain([&mut expanded])) {
+            f.error(value, format!("Error adding mapping for {source:?} : {error}"));
+            continue;
+        }
+        match Mapping::new(&expanded, &destinations) {
             Ok(mapping) => mappings.push(mapping),
             Err(MappingError::Transform(error)) => {
                 let destination = &destinations.first().map(|d| d.0.as_str()).unwrap_or_default();

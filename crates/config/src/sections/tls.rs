@@ -69,6 +69,9 @@ pub(crate) fn read(value: &Value, is_for_servers: bool, f: &mut Diagnostics) -> 
     if named("cert_file") && tls.is_list {
         let text = "error parsing tls config, cannot combine 'cert_file' option with 'certs' option";
         f.error(value, text);
+    } else if tls.verify && tls.verify_if_given {
+        let text = "error parsing tls config, cannot combine 'verify: optional' with options requiring client certificates";
+        f.error(value, text);
     } else if !tls.is_list {
         check_key_pairs(value, &tls.certificates, f);
     }

@@ -49,6 +49,8 @@ pub struct Tls {
     pub ca_file: Option<String>,
     /// Whether clients must present a certificate.
     pub verify: bool,
+    /// Whether clients may present a certificate, which must then be valid (`verify: optional`).
+    pub verify_if_given: bool,
     /// Whether the certificate is mapped to a user (`verify_and_map`).
     pub map: bool,
     /// Whether the certificate of another server must name the host of a configured route.
@@ -84,6 +86,12 @@ impl Tls {
         } else {
             self.timeout_ns
         }
+    }
+
+    /// Whether a certificate that a client has presented was verified.
+    #[must_use]
+    pub const fn verifies_presented(&self) -> bool {
+        self.verify || self.verify_if_given
     }
 
     /// The default authentication timeout with TLS: one second more than the handshake timeout.

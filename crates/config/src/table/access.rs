@@ -297,7 +297,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "{ \"orders.old\": \"orders.new\" }",
             reload: Reload::Live,
             about: "Subject mappings.",
-            read: |_, value, account, f| account.mappings = mappings::read(value, f),
+            read: |_, value, account, f| account.mappings = mappings::read(&account.name, value, f),
         },
         Key {
             names: &["msg_trace", "trace_dest"],

@@ -194,10 +194,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             example: "5",
             reload: NEW_ROUTES,
             about: "Unanswered pings before a route is closed; the top-level `ping_max` without it.",
-            read: |_, value, c, f| {
-                let max = f.count(value).and_then(|n| u32::try_from(n).ok());
-                c.ping_max = max.filter(|n| *n > 0);
-            },
+            read: |_, value, c, f| c.ping_max = crate::topology::link::ping_max(value, f),
         },
         Key {
             names: &["write_deadline"],

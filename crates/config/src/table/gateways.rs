@@ -3,7 +3,7 @@
 use super::{Key, Reload, Section, positive, set};
 use crate::sections::{gateways as read, tls};
 use crate::topology::gateways::{Gateways, Remote};
-use crate::topology::link::write_timeout;
+use crate::topology::link::{ping_max, write_timeout};
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
 const RESTART: Reload<Gateways> = Reload::Custom("restart");
@@ -97,6 +97,22 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             reload: RESTART,
             about: "Refuses clusters that are not in `gateways`.",
             read: |_, value, gateways, f| set(&mut gateways.reject_unknown, f.flag(value)),
+        },
+        Key {
+            names: &["ping_interval"],
+            default: "",
+            example: "\"10s\"",
+            reload: RESTART,
+            about: "Time between pings on a gateway connection; the top-level `ping_interval` without it. At most 15 s.",
+            read: |key, value, gateways, f| gateways.pings.interval_ns = read::ping_interval(key, value, f),
+        },
+        Key {
+            names: &["ping_max"],
+            default: "",
+            example: "5",
+            reload: RESTART,
+            about: "Unanswered pings before the connection is closed; the top-level `ping_max` without it.",
+            read: |_, value, gateways, f| gateways.pings.max = ping_max(value, f),
         },
         Key {
             names: &["write_deadline"],

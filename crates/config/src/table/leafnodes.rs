@@ -6,7 +6,7 @@ use super::{Key, Reload, Section, positive, set};
 use crate::loader::walk::Diagnostics;
 use crate::sections::{leafnodes as read, tls};
 use crate::topology::leafnodes::{LeafNodes, Remote};
-use crate::topology::link::{RttThresholds, write_timeout};
+use crate::topology::link::{RttThresholds, ping_max, write_timeout};
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
 const RESTART: Reload<LeafNodes> = Reload::Custom("restart");
@@ -149,6 +149,24 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             reload: RESTART,
             about: "Does not pass one leaf node's interest on to other leaf nodes.",
             read: |_, value, leafnodes, f| set(&mut leafnodes.isolate, f.flag(value)),
+        },
+        Key {
+            names: &["ping_interval"],
+            default: "",
+            example: "\"10s\"",
+            reload: RESTART,
+            about: "Time between pings on a leaf node connection, in both directions; the top-level `ping_interval` without it.",
+            read: |key, value, leafnodes, f| {
+                leafnodes.pings.interval_ns = f.duration(key, value).filter(|ns| *ns > 0)
+            },
+        },
+        Key {
+            names: &["ping_max"],
+            default: "",
+            example: "5",
+            reload: RESTART,
+            about: "Unanswered pings before the connection is closed; the top-level `ping_max` without it.",
+            read: |_, value, leafnodes, f| leafnodes.pings.max = ping_max(value, f),
         },
         Key {
             names: &["write_deadline"],

@@ -5,7 +5,7 @@ use crate::options::{Options, Secret};
 use crate::reload::{NotReloadable, require_block_unchanged};
 use crate::security::tls::Tls;
 use crate::topology::cluster::{Cluster, RouteUrl};
-use crate::topology::link::WritePolicy;
+use crate::topology::link::{Pings, WritePolicy};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The default authentication timeout, in nanoseconds.
@@ -41,6 +41,8 @@ pub struct Gateways {
     pub reject_unknown: bool,
     /// When a stalled connection is closed.
     pub write_policy: WritePolicy,
+    /// When a silent connection is closed.
+    pub pings: Pings,
     /// Other clusters to connect to.
     pub remotes: Vec<Remote>,
 }
@@ -60,6 +62,7 @@ impl Default for Gateways {
             connect_backoff: false,
             reject_unknown: false,
             write_policy: WritePolicy::default(),
+            pings: Pings::default(),
             remotes: Vec::new(),
         }
     }
@@ -86,6 +89,10 @@ impl Remote {
 }
 
 impl Gateways {
+    /// Longest ping interval, nanoseconds.
+    #[doc(hidden)]
+    pub const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
+
     /// Whether the gateway is enabled. nats-server ignores a block that has neither a name nor a port.
     pub(crate) const fn is_enabled(&self) -> bool {
         !self.name.is_empty() || self.port != 0

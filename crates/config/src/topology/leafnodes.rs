@@ -10,7 +10,7 @@ pub use crate::reload::Hubs;
 use crate::reload::leafnode_changes;
 use crate::security::tls::Tls;
 use crate::topology::cluster::{Compression, RouteUrl};
-use crate::topology::link::{RttThresholds, WritePolicy};
+use crate::topology::link::{Pings, RttThresholds, WritePolicy};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The default authentication timeout, in nanoseconds.
@@ -60,6 +60,8 @@ pub struct LeafNodes {
     pub rtt_thresholds: RttThresholds,
     /// When a stalled connection is closed, in both directions.
     pub write_policy: WritePolicy,
+    /// When a silent connection is closed.
+    pub pings: Pings,
     /// Whether interest is not propagated between leaf nodes.
     pub isolate: bool,
     /// Hubs that this server is a leaf node of.
@@ -86,6 +88,7 @@ impl Default for LeafNodes {
             compression: "s2_auto".into(),
             rtt_thresholds: RttThresholds::default(),
             write_policy: WritePolicy::default(),
+            pings: Pings::default(),
             isolate: false,
             remotes: Vec::new(),
         }
@@ -219,10 +222,17 @@ impl Remote {
             && (&self.credentials, &self.nkey) == (&other.credentials, &other.nkey)
     }
 
+    /// Its URLs, without credentials.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn redacted_urls(&self) -> Vec<String> {
+        self.urls.iter().map(Self::redacted_url).collect()
+    }
+
     /// Describes the remote as nats-server's log does.
     #[must_use]
     pub fn named(&self) -> String {
-        let urls: Vec<_> = self.urls.iter().map(Self::redacted_url).collect();
+        let urls = self.redacted_urls();
         let login = match (self.credentials.as_str(), &self.nkey) {
             ("", None) => String::new(),
             ("", Some(_)) => ", nkey=\"[REDACTED]\"".to_owned(),

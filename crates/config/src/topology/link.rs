@@ -15,6 +15,23 @@ pub struct WritePolicy {
     pub retry: Option<bool>,
 }
 
+/// `ping_interval` and `ping_max` of a `gateway` or `leafnodes` block, which override the top-level keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pings {
+    /// `ping_interval`, nanoseconds.
+    pub interval_ns: Option<u64>,
+    /// `ping_max`.
+    pub max: Option<u32>,
+}
+
+/// Parses a `ping_max`; 0 leaves the top-level one in force.
+pub(crate) fn ping_max(value: &Value, f: &mut Diagnostics) -> Option<u32> {
+    f.count(value)
+        .and_then(|n| u32::try_from(n).ok())
+        .filter(|n| *n > 0)
+}
+
 /// Parses a `write_timeout` into [`WritePolicy::retry`].
 pub(crate) fn write_timeout(value: &Value, f: &mut Diagnostics) -> Option<bool> {
     match f.text(value)?.as_str() {

@@ -60,10 +60,12 @@ impl Material {
                 false => LoadError::KeyPair(error),
             })?);
         }
-        let verifies = tls.verify || is_for_servers;
+        let is_mandatory = tls.verify || is_for_servers;
+        let verifies = is_mandatory || tls.verify_if_given;
         // A configured `ca_file` must be valid even if it is not needed.
         let authorities = if verifies || tls.ca_file.is_some() {
-            Some(Arc::new(Authorities::new(tls.ca_file.as_deref(), &provider)?))
+            let authorities = Authorities::new(tls.ca_file.as_deref(), &provider)?;
+            Some(Arc::new(authorities.mandatory(is_mandatory)))
         } else {
             None
         };

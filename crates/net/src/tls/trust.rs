@@ -20,9 +20,16 @@ pub(super) struct Authorities {
     verifier: Verifier,
     /// Whether these are the system's root certificates.
     is_system: bool,
+    /// Whether a client without a certificate is refused.
+    is_mandatory: bool,
 }
 
 impl Authorities {
+    pub(super) const fn mandatory(mut self, is_mandatory: bool) -> Self {
+        self.is_mandatory = is_mandatory;
+        self
+    }
+
     /// Loads `ca_file`, or the system's root certificates without one.
     pub(super) fn new(ca_file: Option<&str>, provider: &CryptoProvider) -> Result<Self, LoadError> {
         let certificates = match ca_file {
@@ -45,6 +52,7 @@ impl Authorities {
         Ok(Self {
             verifier,
             is_system: ca_file.is_none(),
+            is_mandatory: true,
         })
     }
 
@@ -75,6 +83,10 @@ impl Authorities {
 }
 
 impl ClientCertVerifier for Authorities {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         ClientCertVerifier::root_hint_subjects(&self.verifier)
     }

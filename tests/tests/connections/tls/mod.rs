@@ -220,3 +220,18 @@ async fn wrong_files_are_named() -> Outcome {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn an_optional_certificate_must_be_valid() -> Outcome {
+    let folder = TempDir::new()?;
+    let authority = Authority::new("ca")?;
+    authority.equip(folder.path())?;
+    authority.issue(folder.path(), "known", &["known.example"])?;
+    Authority::new("ca")?.issue(folder.path(), "forged", &["known.example"])?;
+    let server = Server::with_config(&config(folder.path(), "verify: optional")).await?;
+    for own in [None, Some("known")] {
+        still_served(&connect(&server, folder.path(), own).await?).await?;
+    }
+    assert!(connect(&server, folder.path(), Some("forged")).await.is_err());
+    Ok(())
+}

@@ -277,3 +277,32 @@ fn notable_settings_are_logged_at_the_start() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn test_reload_tells_whether_a_change_needs_a_restart() -> Outcome {
+    run(async {
+        let running = "port: 4222, cluster { name: C, port: 6222 }";
+        for (change, status, text) in [
+            ("debug: true", 0, "can be reloaded"),
+            (
+                "cluster { name: C, port: 6222, no_advertise: true }",
+                0,
+                "can be reloaded",
+            ),
+            ("port: 4333", 3, "not supported for Port"),
+            ("cluster { name: C, port: 6333 }", 3, "not supported for cluster"),
+            ("leafnodes { ping_max: 9 }", 3, "MaxPingsOut"),
+            ("prot: 1", 1, "unknown field"),
+        ] {
+            let target = tempfile::NamedTempFile::new()?;
+            std::fs::write(&target, format!("{running}\n{change}"))?;
+            let flags = ["-t", "--test_reload", &target.path().to_string_lossy()];
+            let (done, said) = checked(&[("main.conf", running.as_bytes())], &flags).await?;
+            assert!(
+                done.status.code() == Some(status) && said.contains(text),
+                "{change}: {said}"
+            );
+        }
+        Ok(())
+    })
+}

@@ -4,6 +4,7 @@ mod sharing;
 
 use std::collections::BTreeMap;
 
+use natterjack_subject::transform::account::AccountFunctions;
 use natterjack_subject::transform::{Mapping, Transform};
 use natterjack_subject::{is_literal, is_valid_subject};
 
@@ -186,17 +187,21 @@ fn limits(account: &AccountClaims, errors: &mut Vec<String>) {
     }
 }
 
-/// Builds the mapping from `source` to `destinations`.
-pub(super) fn mapping(source: &str, destinations: &[WeightedSubject]) -> Result<Mapping, String> {
-    if !is_valid_subject(source.as_bytes()) {
-        return Err(format!("mapping {source:?}: invalid subject"));
-    }
-    for to in destinations.iter().map(|to| &to.subject) {
-        Transform::new(source, to).map_err(|error| format!("mapping {source:?} -> {to:?}: {error}"))?;
-    }
-    let destinations: Vec<_> = destinations
+/// Builds the mapping of the account `key` from `source` to `destinations`.
+pub(super) fn mapping(key: &str, source: &str, destinations: &[WeightedSubject]) -> Result<Mapping, String> {
+    let mut destinations: Vec<_> = destinations
         .iter()
         .map(|to| (to.subject.clone(), to.percent(), to.cluster.clone()))
         .collect();
-    Mapping::new(source, &destinations).map_err(|error| format!("mapping {source:?}: {error}"))
+    let mut source = source.to_owned();
+    let subjects = destinations.iter_mut().map(|(to, ..)| to).chain([&mut source]);
+    let expanded = AccountFunctions::of(key).expand_all(subjects);
+    expanded.map_err(|error| format!("mapping {source:?}: {error}"))?;
+    if !is_valid_subject(source.as_bytes()) {
+        return Err(format!("mapping {source:?}: invalid subject"));
+    }
+    for (to, ..) in &destinations {
+        Transform::new(&source, to).map_err(|error| format!("mapping {source:?} -> {to:?}: {error}"))?;
+    }
+    Mapping::new(&source, &destinations).map_err(|error| format!("mapping {source:?}: {error}"))
 }

@@ -174,3 +174,19 @@ fn a_token_position_replaces_the_activation() {
         [&own]
     );
 }
+
+#[test]
+fn account_functions_are_resolved_with_the_accounts_key() {
+    let fixture = Fixture::new(json!({
+        "mappings": {"in.{{account-hash()}}": [{"subject": "out.{{account-hash()}}"}]},
+        "exports": [
+            {"type": "stream", "subject": "a.{{account-hash()}}"},
+            {"type": "stream", "subject": "b.{{account-hash-import()}}"},
+        ],
+    }));
+    let tenant = fixture.user(json!({})).unwrap().tenant;
+    let hash = natterjack_subject::names::name_hash(&tenant.claims.subject, 8);
+    assert!(tenant.mappings()[0].matches(format!("in.{hash}").as_bytes()));
+    let exports = tenant.claims.body.exports.iter().map(|export| &export.subject);
+    assert!(exports.eq([&format!("a.{hash}")]));
+}

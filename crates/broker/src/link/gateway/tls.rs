@@ -12,9 +12,6 @@ use crate::conn::Kind;
 use crate::link::remote::{Timers, open_tcp_link};
 use crate::link::{Refused, ServerLink, tls};
 
-/// Longest ping interval of gateways, nanoseconds.
-const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
-
 impl Gateways {
     /// Creates the link for a new gateway connection.
     pub(super) fn open_link(
@@ -23,10 +20,11 @@ impl Gateways {
         stream: TcpStream,
         address: std::net::SocketAddr,
     ) -> ServerLink {
-        let limits = &broker.options.limits;
+        let (limits, pings) = (&broker.options.limits, self.options.pings);
+        let interval_ns = pings.interval_ns.unwrap_or(limits.ping_interval_ns);
         let timers = Timers {
-            ping_interval_ns: limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
-            ping_max: limits.ping_max,
+            ping_interval_ns: interval_ns.min(natterjack_config::Gateways::PING_INTERVAL_NS_MAX),
+            ping_max: pings.max.unwrap_or(limits.ping_max),
             handshake_ns: self.options.auth_timeout_ns,
             writes: *self.writes.lock(),
         };

@@ -302,7 +302,7 @@ async fn authenticate(
     link.conn
         .set_permissions(identity.user.clone(), identity.permissions.clone());
     link.watch = Some(RevalidationTask::accepted(login, identity));
-    let denied = connect.deny_pub.iter().map(String::as_str);
+    let denied = super::rules::expand_denied(&connect.deny_pub, &connect.remote_account, &account.name);
     Ok(Terms {
         account,
         name: connect.name.clone(),
@@ -312,7 +312,7 @@ async fn authenticate(
         is_spoke: connect.is_hub,
         shares_jetstream: info.nj_extends,
         is_isolated: leafs.options.isolate || connect.isolate,
-        rules: rules.denying(denied, []),
+        rules: rules.denying(denied.iter().map(String::as_str), []),
         max_payload: None,
         remote: None,
     })

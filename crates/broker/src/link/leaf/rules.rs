@@ -4,6 +4,7 @@ use natterjack_auth::access::{Action, Party, decide, is_extension, is_internal};
 use natterjack_auth::{Permissions, Rule, SubjectRules};
 use natterjack_proto::route::SubjectPermission;
 use natterjack_subject::is_literal;
+use natterjack_subject::transform::account::AccountFunctions;
 
 use crate::link::encode_permissions;
 
@@ -219,6 +220,13 @@ fn decode(permission: Option<&SubjectPermission>) -> SubjectRules {
         allow: (!permission.allow.is_empty()).then(|| rules(&permission.allow)),
         deny: rules(&permission.deny),
     }
+}
+
+/// A remote's deny list, for the link between the accounts `leaf` and `hub`. An invalid function stays as it is.
+pub(super) fn expand_denied(subjects: &[String], leaf: &str, hub: &str) -> Vec<String> {
+    let functions = AccountFunctions::of(leaf).linked_to(hub);
+    let expand = |subject: &String| functions.expand(subject).unwrap_or_else(|_| subject.clone());
+    subjects.iter().map(expand).collect()
 }
 
 #[cfg(test)]

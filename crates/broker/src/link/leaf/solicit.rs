@@ -234,6 +234,7 @@ impl Solicited<'_> {
         check_cluster_name(&info.cluster)?;
         info.nj_extends &= connect.nj_extends;
         if *self.account.name == *self.broker.system_account() {
+            info.nj_extends &= *info.remote_account == *self.account.name;
             self.extension.decide(self.broker, &info);
         }
         self.link.conn.set_supports_tracing(supports_tracing(info.proto));
@@ -282,7 +283,8 @@ impl Solicited<'_> {
     }
 
     fn terms(&self, info: &LeafInfo) -> Terms {
-        let (exports, imports) = (&self.remote.deny_exports, &self.remote.deny_imports);
+        let [exports, imports] = [&self.remote.deny_exports, &self.remote.deny_imports]
+            .map(|denied| super::rules::expand_denied(denied, &self.account.name, &info.remote_account));
         let mut rules = Rules::decode(info.import.as_ref(), info.export.as_ref());
         rules.ignores_queue_entries = !info.nj_queue_permissions;
         Terms {

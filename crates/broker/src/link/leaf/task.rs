@@ -79,8 +79,8 @@ pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeo
     let limits = &broker.options.limits;
     let block = Arc::clone(&broker.config.load().leafnodes);
     let timers = remote::Timers {
-        ping_interval_ns: limits.ping_interval_ns,
-        ping_max: limits.ping_max,
+        ping_interval_ns: block.pings.interval_ns.unwrap_or(limits.ping_interval_ns),
+        ping_max: block.pings.max.unwrap_or(limits.ping_max),
         handshake_ns: timeout_ns,
         writes: block.write_policy,
     };
@@ -105,6 +105,7 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
     let (account, label) = (&*terms.account.name, conn.label());
     let mut rules = terms.rules.clone();
     let is_system = account == broker.system_account();
+    let default_domain = config.options.default_domains.get(account).map(String::as_str);
     if terms.shares_jetstream {
         if is_system {
             let (domain, name) = (&terms.domain, &terms.name);
@@ -137,12 +138,7 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
             "domains differ"
         };
         tracing::info!("{label} - JetStream not extended, {reason}");
-    } else if config
-        .options
-        .default_domains
-        .get(account)
-        .is_some_and(String::is_empty)
-    {
+    } else if default_domain == Some("") {
         natterjack_net::debug!(
             "{label} - Skipping deny \"$JS.API.>\" for account {account:?} due to default domain"
         );
@@ -152,7 +148,11 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
         // The leaf node decides whether it uses the hub's JetStream, by an empty `default_js_domain`.
         rules = rules.offering_api();
     }
-    let isolation = isolation_rules(local, &terms.domain);
+    let mut isolation = isolation_rules(local, &terms.domain);
+    // An account whose default is this server's own domain uses the JetStream of the other server.
+    isolation
+        .own_api
+        .take_if(|_| default_domain == Some(local.domain) && terms.domain == local.domain);
     match &isolation.log_line {
         Some(line) => tracing::info!("{label} - {line}"),
         None => {

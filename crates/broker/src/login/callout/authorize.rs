@@ -214,7 +214,10 @@ impl CalloutClient<'_> {
         let tls = self.conn.io.tls()?;
         let mut info = json!({"version": tls.version, "cipher": tls.cipher});
         let certificates = tls.certificates();
-        match self.endpoint.filter(|endpoint| endpoint.options.verify) {
+        match self
+            .endpoint
+            .filter(|endpoint| endpoint.options.verifies_presented())
+        {
             _ if certificates.is_empty() => {}
             Some(endpoint) => {
                 info["verified_chains"] =

@@ -484,7 +484,7 @@ const BLOCKS: &[Key<Options>] = &[
         example: "{ \"orders.*\": \"shop.orders.{{wildcard(1)}}\" }",
         reload: Reload::Live,
         about: "Subject mappings of the global account.",
-        read: |_, value, o, f| o.mappings = mappings::read(value, f),
+        read: |_, value, o, f| o.mappings = mappings::read("$G", value, f),
     },
     Key {
         names: &["jetstream"],

@@ -132,8 +132,11 @@ const KEYS: &[Key<Tls>] = &[
         default: "false",
         example: "true",
         reload: Reload::Live,
-        about: "Refuses clients without a certificate from `ca_file`.",
-        read: |key, value, t, f| t.verify |= flag(key, value, f),
+        about: "Refuses clients without a certificate from `ca_file`. With `optional`, only those with another certificate.",
+        read: |key, value, t, f| match &value.kind {
+            Kind::Text(text) if text.eq_ignore_ascii_case("optional") => t.verify_if_given = true,
+            _ => t.verify |= flag(key, value, f),
+        },
     },
     Key {
         names: &["verify_and_map"],

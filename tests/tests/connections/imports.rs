@@ -60,6 +60,35 @@ fn a_delivery_to_an_import_does_not_run_its_stored_subject() -> Outcome {
 }
 
 #[test]
+fn a_response_to_an_import_is_not_an_api_request() -> Outcome {
+    run(async {
+        const PURGE: &str = "$JS.API.STREAM.PURGE.S";
+        let config = accounts(
+            &format!("{{service: {PURGE:?}}}"),
+            &format!("{{service: {{account: A, subject: {PURGE:?}}}, to: purge}}"),
+        );
+        let responder =
+            "{ user: R, password: x, permissions: { publish: \"_INBOX.>\", allow_responses: true } }";
+        let server =
+            Server::with_config(&config.replace("{ user: B,", &format!("{responder}, {{ user: B,"))).await?;
+        let owner = client(&server, "A").await?;
+        let mut stream = jetstream::new(owner.clone()).create_stream("S").await?;
+        owner.request("S", "kept".into()).await?;
+        let (asker, responder) = (client(&server, "B").await?, client(&server, "R").await?);
+        let (mut requests, mut responses) =
+            (responder.subscribe("ask").await?, asker.subscribe("purge").await?);
+        settled(&responder).await?;
+        asker.publish_with_reply("ask", "purge", "".into()).await?;
+        tokio::time::timeout(SOON, requests.next()).await?;
+        responder.publish("purge", "".into()).await?;
+        tokio::time::timeout(SOON, responses.next()).await?;
+        // The API answers in order, so a purge would come first.
+        assert_eq!(stream.info().await?.state.messages, 1);
+        Ok(())
+    })
+}
+
+#[test]
 fn requests_reach_the_service_of_another_account() -> Outcome {
     run(async {
         let config = accounts(

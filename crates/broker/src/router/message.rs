@@ -33,7 +33,7 @@ pub enum Role {
     /// A client's message, or the server's own request.
     #[default]
     Request,
-    /// The server sends it to a destination that a user has set up. It reaches no API.
+    /// The server sends it to a destination that a user has set up, or only `allow_responses` permits it. It reaches no API.
     Output,
     /// The server sends it to a reply subject, which no permission has checked. It reaches no API and no imported
     /// service.

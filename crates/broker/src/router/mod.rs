@@ -11,7 +11,7 @@ pub mod message;
 pub mod no_responders;
 mod publish_limits;
 mod redirect;
-mod request_info;
+pub(crate) mod request_info;
 pub mod sub;
 pub mod trace;
 

@@ -6,6 +6,7 @@ use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_jsapi::json;
 use natterjack_net::format::{escape, to_json};
 use natterjack_proto::headers::{self, Headers};
+use serde_json::{Map, Value};
 
 use super::imports::REQUEST_INFO_HEADER;
 use super::message::{Routed, Via};
@@ -62,6 +63,32 @@ pub(super) fn with_request_info(
     let headers_len = body.len();
     body.extend_from_slice(message.payload());
     (headers_len, body)
+}
+
+/// Copies a leaf node's request whose header names another account than `account`, to which its connection is bound.
+/// Services trust that name. Only the system account speaks for others.
+pub(crate) fn with_own_account(
+    broker: &Broker,
+    account: &Account,
+    request: &Routed<'_>,
+) -> Option<(usize, Vec<u8>)> {
+    if request.headers_len == 0 || request.reply.is_none() || *account.name == *broker.system_account() {
+        return None;
+    }
+    let header = Headers::new(request.headers()).get(REQUEST_INFO_HEADER)?;
+    let mut info: Map<String, Value> = serde_json::from_slice(header).ok()?;
+    // Go reads keys in any case.
+    let is_account = |key: &String| key.eq_ignore_ascii_case("acc");
+    if info
+        .iter()
+        .all(|(key, value)| !is_account(key) || *value == *account.name)
+    {
+        return None;
+    }
+    info.retain(|key, _| !is_account(key));
+    info.shift_insert(0, "acc".into(), (*account.name).into());
+    let info = escape(&Value::Object(info).to_string());
+    Some(with_request_info(request, info.as_bytes(), None))
 }
 
 /// Describes the requester: the account, and the client if the import shares it.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use natterjack_auth::Verdict;
 use natterjack_auth::access::{Action, decide};
 use natterjack_broker::router::dispatcher::Mapped;
-use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::router::no_responders::send_no_responders;
 use natterjack_jsapi::extensions::worker;
 use natterjack_proto::{Publish, ServerError};
@@ -51,14 +51,17 @@ impl Session {
         if let Some(changed) = &changed {
             message = changed.apply(&message);
         }
-        if let Err(error) = self.check_publish(message.subject, message.reply) {
-            self.send_error(&error);
-            if let Some(trace) = self.dispatcher.trace.take() {
-                trace.report.ingress_error(&error.text());
-                trace.send(&mut self.dispatcher);
+        message.role = match self.check_publish(message.subject, message.reply) {
+            Ok(role) => role,
+            Err(error) => {
+                self.send_error(&error);
+                if let Some(trace) = self.dispatcher.trace.take() {
+                    trace.report.ingress_error(&error.text());
+                    trace.send(&mut self.dispatcher);
+                }
+                return;
             }
-            return;
-        }
+        };
         self.send_ok();
         if self
             .dispatcher
@@ -86,13 +89,17 @@ impl Session {
         }
     }
 
-    /// Checks whether the client may publish to `subject` with the reply subject `reply`.
-    pub(crate) fn check_publish(&mut self, subject: &[u8], reply: Option<&[u8]>) -> Result<(), ServerError> {
-        if !self.may_publish(subject) {
-            return Err(ServerError::PublishDenied {
+    /// Checks whether the client may publish to `subject` with the reply subject `reply`, and returns the message's role.
+    pub(crate) fn check_publish(
+        &mut self,
+        subject: &[u8],
+        reply: Option<&[u8]>,
+    ) -> Result<Role, ServerError> {
+        let role = self
+            .publish_role(subject)
+            .ok_or_else(|| ServerError::PublishDenied {
                 subject: subject.to_vec(),
-            });
-        }
+            })?;
         let permissions = self.permissions.as_deref();
         match reply {
             Some(reply) if !decide(self.party, permissions, Action::Reply, reply, None).is_allowed() => {
@@ -100,11 +107,11 @@ impl Session {
                     reply: reply.to_vec(),
                 })
             }
-            _ => Ok(()),
+            _ => Ok(role),
         }
     }
 
-    fn may_publish(&mut self, subject: &[u8]) -> bool {
+    fn publish_role(&mut self, subject: &[u8]) -> Option<Role> {
         let party = self.party;
         let check = |permissions| decide(party, permissions, Action::Publish, subject, None);
         let verdict = match (&self.permissions, self.publish_cache.get(subject)) {
@@ -115,6 +122,10 @@ impl Session {
                 self.cache_publish_verdict(subject, verdict)
             }
         };
-        verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.use_reply_permission(subject))
+        if verdict.is_allowed() {
+            return Some(Role::Request);
+        }
+        // The requester chose the subject of a response, and neither of them may have the permission for it.
+        (verdict == Verdict::Denied && self.conn.use_reply_permission(subject)).then_some(Role::Output)
     }
 }

@@ -126,16 +126,15 @@ impl MqttLogin {
             .dispatcher
             .apply_mappings(subject)
             .subject(subject.into())?;
-        if let Err(error) = session.check_publish(&subject, None) {
-            session.send_error(&error);
-            return None;
-        }
+        let checked = session.check_publish(&subject, None);
+        let role = checked.map_err(|error| session.send_error(&error)).ok()?;
         let conn = Arc::clone(&session.conn);
         session.dispatcher.route(&Routed {
             subject: &subject,
             headers_len,
             body,
             from: Some(&conn),
+            role,
             ..Routed::default()
         });
         Some(subject)

@@ -2,7 +2,7 @@
 //! and deliveries. Does no I/O.
 
 use bytes::Bytes;
-use natterjack_jsapi::ack::{ACK_PREFIX, AckSubject};
+use natterjack_jsapi::ack::{ACK_PREFIX, AckSubject, FLOW_PREFIX};
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, CreateRequest};
 use natterjack_jsapi::request::Reset;
 use natterjack_jsapi::stream::{External, Refusal, StreamSource};
@@ -333,6 +333,7 @@ impl RemoteSource {
             return SourceEvent::Flow(reply.to_vec());
         }
         if let Some(stalled) = value(block, headers::CONSUMER_STALLED)
+            && stalled.starts_with(FLOW_PREFIX)
             && let Ok(stalled) = Routable::literal(stalled)
         {
             return SourceEvent::Flow(stalled.as_bytes().to_vec());

@@ -1,7 +1,8 @@
 //! A hub enforces the permissions of a leaf node that ignores them. nats-server lets several of these through.
 
 use async_nats::ConnectOptions;
-use natterjack_tests::{Outcome, Server, run_within};
+use futures_util::StreamExt as _;
+use natterjack_tests::{Outcome, Server, run_within, settled};
 use serde_json::{Value, json};
 
 use super::setup::{Ports, TEST_LIMIT, start};
@@ -120,5 +121,28 @@ fn it_cannot_divert_messages_by_a_gateway_reply() -> Outcome {
         assert!(leaf.answers().await);
         client.publish("secret", None).await;
         client.until("secret").await.map(drop)
+    })
+}
+
+#[test]
+fn it_cannot_speak_for_another_account() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let (hub, _client, mut leaf) = linked().await?;
+        let service = ConnectOptions::with_user_and_password("client".into(), "client".into());
+        let service = service.connect(hub.url()).await?;
+        let mut requests = service.subscribe("tele.ask").await?;
+        settled(&service).await?;
+        let block = "NATS/1.0\r\nNats-Request-Info: {\"acc\":\"A\",\"ACC\":\"OTHER\",\"rtt\":1}\r\n\r\n";
+        let size = block.len();
+        leaf.send(format!("HMSG tele.ask cmd.answer {size} {size}\r\n{block}\r\n").as_bytes())
+            .await;
+        let headers = requests
+            .next()
+            .await
+            .and_then(|request| request.headers)
+            .ok_or("no headers")?;
+        let info = headers.get("Nats-Request-Info").ok_or("no requester")?;
+        assert_eq!(info.as_str(), r#"{"acc":"A","rtt":1}"#);
+        Ok(())
     })
 }

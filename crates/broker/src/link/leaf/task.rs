@@ -32,7 +32,8 @@ use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, t
 use crate::login::limits::{UserLimits, max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
 use crate::router::dispatcher::{Dispatcher, Mapped};
-use crate::router::message::Via;
+use crate::router::message::{Role, Via};
+use crate::router::request_info::with_own_account;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
 use crate::system;
@@ -374,13 +375,21 @@ impl Task {
             return Ok(());
         }
         self.check_size(message.body.len(), limit)?;
-        if !self.leaf.rules.may_receive(subject) && !self.is_response(subject) {
+        let is_permitted = self.leaf.rules.may_receive(subject);
+        if !is_permitted && !self.is_response(subject) {
             let is_violation = self.leaf.rules.is_publish_violation(subject);
             return self.on_denied("Publish to", "Publish", subject, is_violation);
         }
         self.leaf.account.leafs.received.add_one(message.body.len());
         let mapped = self.dispatcher.apply_mappings(subject);
         let mut routed = to_routed(message, shared, Via::Leaf(&self.leaf));
+        if !is_permitted {
+            routed.role = Role::Output;
+        }
+        let corrected = with_own_account(&self.dispatcher.broker, &self.leaf.account, &routed);
+        if let Some((headers_len, body)) = &corrected {
+            (routed.headers_len, routed.body, routed.shared) = (*headers_len, body, None);
+        }
         // The response would be a JetStream API request that bypasses the link's permissions.
         routed.reply = routed
             .reply

@@ -180,6 +180,8 @@ fn deliveries_become_messages_and_gaps_are_seen() {
     assert_eq!(event, SourceEvent::Flow(b"$JS.FC.ORIGIN.c.x".to_vec()));
     let stalled = b"NATS/1.0 100 Idle Heartbeat\r\nNats-Consumer-Stalled: $JS.FC.a\r\n\r\n";
     assert_eq!(deliver("", stalled), SourceEvent::Flow(b"$JS.FC.a".to_vec()));
+    let forged = b"NATS/1.0 100 Idle Heartbeat\r\nNats-Consumer-Stalled: orders\r\n\r\n";
+    assert_eq!(deliver("", forged), SourceEvent::Beat);
 }
 
 #[test]

@@ -200,6 +200,28 @@ impl Host {
         }
     }
 
+    /// Leaves JetStream's work to the other servers. If some stream exists only here, this server keeps running until the
+    /// shutdown, and only hands over its leaderships.
+    pub async fn enter_lame_duck_mode(&self) {
+        if let Some(jetstream) = self.jetstream() {
+            let Some(node) = jetstream.cluster_node() else {
+                return;
+            };
+            if node
+                .local_replicas
+                .all()
+                .iter()
+                .any(|(_, replica)| replica.is_only_replica())
+            {
+                return node.leadership().hand_over_all().await;
+            }
+        }
+        self.shut_down().await;
+        if let Some(peers) = self.peers() {
+            peers.announce_leaving();
+        }
+    }
+
     /// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
     pub async fn shut_down(&self) {
         let mut stopped = self.is_shut_down.lock().await;

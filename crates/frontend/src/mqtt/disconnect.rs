@@ -14,16 +14,13 @@ const NAK: &[u8] = b"-NAK";
 impl Client {
     pub(super) async fn finish(&mut self) {
         let reason = self.conn.state.lock().reason;
-        if reason != Some(CloseReason::ServerShutdown) {
-            // A released QoS 2 message left in its stream would be mistaken for the next one with its packet
-            // identifier.
-            self.wait_for_stores(|then| matches!(then, AfterStore::DeleteReleased(..)))
-                .await;
-        }
+        // A released QoS 2 message left in its stream would be mistaken for the next one with its packet identifier.
+        self.wait_for_stores(|then| matches!(then, AfterStore::DeleteReleased(..)))
+            .await;
         if let Some(will) = self.session.as_mut().and_then(|session| session.will.take())
             && reason != Some(CloseReason::DuplicateClientId)
         {
-            self.publish_will(&will).await;
+            self.publish_will(&will, reason).await;
         }
         if let Some(session) = self.session.take() {
             self.close_session(&session);
@@ -38,7 +35,7 @@ impl Client {
         self.login.finish().await;
     }
 
-    async fn publish_will(&mut self, will: &LastWill) {
+    async fn publish_will(&mut self, will: &LastWill, reason: Option<CloseReason>) {
         let message = Message {
             topic: will.topic.as_bytes(),
             subject: &will.subject,
@@ -47,9 +44,13 @@ impl Client {
             flags: will.qos.number() << 1 | u8::from(will.retain),
             id: None,
         };
-        // The client has gone and needs no acknowledgement.
-        let _requests = self.route_and_store(&message);
+        let requests = self.route_and_store(&message);
         self.login.flush().await;
+        // The client needs no acknowledgement, but a shutdown stops JetStream once this connection has ended.
+        if reason == Some(CloseReason::ServerShutdown) {
+            self.push_pending_store(requests, AfterStore::Nothing);
+            self.wait_for_stores(|_| true).await;
+        }
     }
 
     /// Deletes the record and consumers of a clean session. For a persistent session, naks the unacknowledged messages,

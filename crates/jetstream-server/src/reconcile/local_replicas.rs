@@ -96,6 +96,11 @@ impl OpenReplica {
         self.leads_raft_group() && self.stream.raft_status().members.all().len() > 1
     }
 
+    /// Whether no other server has the stream.
+    pub(crate) fn is_only_replica(&self) -> bool {
+        !self.stream.is_replica || self.stream.raft_status().members.all().len() == 1
+    }
+
     /// Whether a server other than `me` is known to lead the stream. A newly elected leader counts as a follower of
     /// itself until it has caught up.
     pub(crate) fn is_led_elsewhere(&self, me: ServerId) -> bool {

@@ -33,10 +33,7 @@ pub(crate) async fn run(server: &Arc<Server>) {
     tracing::info!("Entering lame duck mode, stop accepting new clients");
     broker.lame_duck.store(true, Ordering::Release);
     broker.ready.store(false, Ordering::Release);
-    server.jetstream_host.shut_down().await;
-    if let Some(peers) = server.jetstream_host.peers() {
-        peers.announce_leaving();
-    }
+    server.jetstream_host.enter_lame_duck_mode().await;
     system::on_lame_duck(broker);
     if let Some(cluster) = broker.cluster.get() {
         cluster.announce_lame_duck(broker);

@@ -469,6 +469,27 @@ fn no_stream_is_placed_on_a_server_in_lame_duck_mode() -> Outcome {
 }
 
 #[test]
+fn an_unreplicated_stream_works_in_lame_duck_mode() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        let holder = stream(&servers[0], 1).await?[0];
+        let (_held, js) = (
+            servers[holder].client().await?,
+            servers[1 - holder].jetstream().await?,
+        );
+        servers[holder].signal(Signal::USR2)?;
+        eventually("lame duck mode", SOON, || async {
+            Ok(servers[holder]
+                .log()?
+                .contains("Entering lame duck mode")
+                .then_some(()))
+        })
+        .await?;
+        fill(&js, "S", 4..=200).await
+    })
+}
+
+#[test]
 fn an_unknown_stream_has_an_empty_list_of_consumers() -> Outcome {
     run_within(LIMIT, async {
         let servers = whole_cluster(2).await?;

@@ -200,3 +200,28 @@ async fn a_refused_connect_leaves_no_will() -> Outcome {
     assert_eq!(first.ok_or("the subscription ended")?.payload, "accepted");
     Ok(())
 }
+
+#[tokio::test]
+async fn wills_are_stored_at_a_shutdown() -> Outcome {
+    let mut server = Server::with_config(&config("")).await?;
+    let at = address(&server).await?;
+    let (mut reader, _) = Client::join(&at, "reader", false).await?;
+    reader.subscribe("wills", QoS::AtLeastOnce).await?;
+    reader.send(0xe0, &[]).await?;
+    let mut device = Client::open(&at).await?;
+    let connect = [
+        text("MQTT"),
+        vec![4, 0x0e, 0, 0],
+        text("device"),
+        text("wills"),
+        text("gone"),
+    ];
+    device.send(0x10, &connect.concat()).await?;
+    assert_eq!(device.packet().await?.1[1], 0);
+    server.interrupt().await?;
+    server.restart().await?;
+    let (mut reader, _) = Client::join(&address(&server).await?, "reader", false).await?;
+    let will = within("the will", LIMIT, reader.packet()).await?;
+    assert!(will.1.ends_with(b"gone"), "{will:?}");
+    Ok(())
+}

@@ -198,8 +198,10 @@ fn signals_in_lame_duck_mode() -> Outcome {
         let config = "lame_duck_duration: 60s\nlame_duck_grace_period: 50s\n";
         let mut server = Server::with_config(config).await?;
         let mut client = RawConnection::connect(server.address(), r#"{"verbose":false}"#).await?;
+        let js = server.jetstream().await?;
+        js.create_stream("S").await?;
         let steps = [
-            (Signal::USR2, "[INF] JetStream Shutdown"),
+            (Signal::USR2, "Entering lame duck mode"),
             (Signal::USR2, "Trapped \"user defined signal 2\" signal"),
             (Signal::HUP, "not reloaded in lame duck mode"),
             (Signal::USR1, "File log re-opened"),
@@ -214,6 +216,7 @@ fn signals_in_lame_duck_mode() -> Outcome {
         }
         client.send(b"PING\r\n").await?;
         assert_eq!(client.line().await?, "PONG", "a client was not given its time");
+        fill(&js, "S", 1..=1).await?;
         let begun = Instant::now();
         assert_eq!(server.interrupt().await?.code(), Some(0));
         assert!(begun.elapsed() < PROMPT, "took {:?}", begun.elapsed());

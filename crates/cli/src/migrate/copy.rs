@@ -14,6 +14,8 @@ use super::tally::Tally;
 use super::transfer::{Pass, Transfer};
 use super::writer::Writer;
 use crate::session::{is_api_error, sleep};
+use crate::view::human::plural;
+use crate::view::output::log;
 
 /// Time for a new leader on the old side to apply its log.
 const LEADER_DELAY: Duration = Duration::from_secs(2);
@@ -201,10 +203,13 @@ async fn update(new: &Side, config: &StreamConfig) -> anyhow::Result<()> {
 
 /// Deletes the stream `name` of the new side, if it is incoming.
 pub(super) async fn delete(new: &Side, name: &str) -> anyhow::Result<()> {
-    if stream_info(new, name, "")
-        .await?
-        .is_some_and(|(info, _)| is_incoming(&info.config))
+    if let Some((info, _)) = stream_info(new, name, "").await?
+        && is_incoming(&info.config)
     {
+        let count = plural(info.state.messages, "message");
+        log(format_args!(
+            "Deleting the copy of {name} with {count}: it does not match a stream of the old side"
+        ));
         let deleted = new.request(&format!("STREAM.DELETE.{name}"), &[]).await;
         found(deleted, &errors::STREAM_NOT_FOUND)?;
     }

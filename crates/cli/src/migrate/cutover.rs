@@ -6,13 +6,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use futures_util::future::try_join_all;
+use futures_util::future::{select_all, try_join_all};
 use natterjack_jsapi::stream::StreamConfig;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::account::{Account, totals};
 use super::original::{Original, Originals, SETTLE_TIME};
-use super::origins::{fed_from_outside, origins, source_positions, unconfirmed_sources};
+use super::origins::{fed_from_outside, next_to_close, origins, source_positions, unconfirmed_sources};
 use super::rollback::reopen;
 use super::side::{REQUESTS_MAX, concurrently};
 use super::tally::Tally;
@@ -35,14 +35,18 @@ pub(super) async fn run(
         .iter()
         .flat_map(|account| account.streams.values())
         .any(|(_, copy)| copy.is_open);
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let kinds = [
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+        SignalKind::hangup(),
+    ];
+    let mut signals = kinds.into_iter().map(signal).collect::<Result<Vec<_>, _>>()?;
     log("Closing the old side to publishers");
     let started = Instant::now();
     let completed = tokio::select! {
         result = Box::pin(close_and_complete(accounts, tally)) => result,
         () = tokio::time::sleep(max_pause), if !is_resumed => Err(anyhow!("it took longer than --max-pause")),
-        _ = interrupt.recv() => Err(anyhow!("it was interrupted")),
-        _ = terminate.recv() => Err(anyhow!("it was interrupted")),
+        _ = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => Err(anyhow!("it was interrupted")),
     };
     let unfinished = "the cutover is not complete; run it again, or undo it with --rollback";
     if let Err(error) = completed {
@@ -116,11 +120,16 @@ async fn close_and_settle(accounts: &[Account]) -> anyhow::Result<(Vec<Originals
     loop {
         let quiet_for = since.elapsed();
         let seen = look(accounts).await?;
-        let writable = accounts.iter().zip(&seen).flat_map(|(account, originals)| {
-            let writable = originals.values().filter(|original| original.is_writable());
-            writable.map(|original| original.close(&account.sides.old))
+        let closes = accounts.iter().zip(&seen).flat_map(|(account, originals)| {
+            let next = next_to_close(originals).into_iter();
+            next.map(|original| original.close(&account.sides.old))
         });
-        let closed = concurrently(REQUESTS_MAX, writable).await?.len();
+        let closed = concurrently(REQUESTS_MAX, closes).await?.len();
+        let all = seen.iter().flat_map(Originals::values);
+        if closed < all.filter(|original| original.is_writable()).count() {
+            // Republished messages are still on their way to the others.
+            sleep(SETTLE_TIME).await;
+        }
         let current = Some(marks(&seen));
         if closed > 0 || current != previous {
             (previous, since) = (current, Instant::now());

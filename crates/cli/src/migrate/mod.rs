@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 
 use self::account::Account;
-use self::side::Side;
+use self::side::{Side, ensure_distinct};
 use self::tally::Tally;
 use self::transfer::Pass;
 use crate::session::{Session, sleep};
@@ -71,6 +71,10 @@ async fn connect(session: &Session) -> anyhow::Result<Vec<Account>> {
         let new = Side::open(session, "new", to).await?;
         accounts.push(Account::new(old, new, session.args.list("exclude")));
     }
+    let sides = accounts
+        .iter()
+        .flat_map(|account| [&account.sides.old, &account.sides.new]);
+    ensure_distinct(&sides.collect::<Vec<_>>()).await?;
     Ok(accounts)
 }
 

@@ -12,12 +12,10 @@ use natterjack_jsapi::{errors, versioning};
 use serde_json::{Map, Value, json};
 
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
-use crate::session::from_value;
+use crate::session::{from_value, is_api_error};
 
 /// Metadata key of a closed stream, with the fields that closing has replaced.
 const CLOSED: &str = "natterjack.closed";
-/// These fields. nats-server 2.10 requires `republish` to match the subjects.
-const REPLACED: [&str; 2] = ["subjects", "republish"];
 
 /// How long a closed stream must stay unchanged, so that the requests that were in flight have taken effect.
 pub(super) const SETTLE_TIME: Duration = Duration::from_millis(250);
@@ -60,9 +58,9 @@ pub(super) async fn stream_info(
     Ok(Some((info, config)))
 }
 
-fn closed_config(open: &Value, name: &str) -> Value {
+fn closed_config(open: &Value, name: &str, fields: &[&str]) -> Value {
     let mut config = open.clone();
-    let replaced = REPLACED
+    let replaced = fields
         .iter()
         .filter_map(|field| config.as_object_mut()?.remove_entry(*field));
     let replaced: Map<String, Value> = replaced.collect();
@@ -127,8 +125,17 @@ impl Original {
     }
 
     pub(super) async fn close(&self, old: &Side) -> anyhow::Result<()> {
-        self.update(old, &closed_config(&self.open_config, self.name()))
-            .await
+        let close = async |fields| {
+            let config = closed_config(&self.open_config, self.name(), fields);
+            retry(async || self.update(old, &config).await).await
+        };
+        match close(&["subjects"]).await {
+            // nats-server 2.10 requires `republish` to match the subjects.
+            Err(error) if is_api_error(&error, errors::stream_invalid_config("").err_code) => {
+                close(&["subjects", "republish"]).await
+            }
+            result => result,
+        }
     }
 
     pub(super) async fn reopen(&self, old: &Side) -> anyhow::Result<()> {
@@ -137,13 +144,11 @@ impl Original {
 
     async fn update(&self, old: &Side, config: &Value) -> anyhow::Result<()> {
         let (call, body) = (format!("STREAM.UPDATE.{}", self.name()), config.to_string());
-        let update = async || {
-            found(
-                old.request(&call, body.as_bytes()).await,
-                &errors::STREAM_NOT_FOUND,
-            )
-        };
-        retry(update).await.map(drop)
+        found(
+            old.request(&call, body.as_bytes()).await,
+            &errors::STREAM_NOT_FOUND,
+        )
+        .map(drop)
     }
 }
 
@@ -155,7 +160,7 @@ mod tests {
     fn closing_is_undone_with_unknown_fields() {
         let open =
             json!({"subjects": ["a.>"], "republish": {"dest": "b"}, "future": 1, "metadata": {"k": "v"}});
-        let mut config = closed_config(&open, "S");
+        let mut config = closed_config(&open, "S", &["subjects", "republish"]);
         assert_eq!(config["subjects"], json!(["_NATTERJACK.CLOSED.S"]));
         assert!(config.get("republish").is_none());
         assert!(restore_config(&mut config).unwrap());

@@ -1,14 +1,63 @@
-//! What the cutover must know about mirrors and sources: which of them come to rest, and where they continue.
+//! What the cutover must know about streams that feed others: in which order to close them, which mirrors and sources
+//! come to rest, and where these continue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use natterjack_jsapi::stream::{Discard, SourceInfo, StreamConfig, StreamSource};
+use natterjack_subject::collides;
 
 use super::original::{Original, Originals};
 
 pub(super) fn origins(config: &StreamConfig) -> impl Iterator<Item = &StreamSource> {
     config.mirror.iter().chain(&config.sources)
+}
+
+/// Whether `from` may republish its messages to a subject of `to`.
+fn republishes_into(from: &StreamConfig, to: &StreamConfig) -> bool {
+    let Some(republish) = from.republish.as_ref().filter(|_| from.name != to.name) else {
+        return false;
+    };
+    // A function or a reference such as `$1` may yield any tokens.
+    let is_computed = |token: &str| {
+        token.contains("{{") || token.strip_prefix('$').is_some_and(|n| n.parse::<u32>().is_ok())
+    };
+    let mut tokens: Vec<&str> = republish.dest.split('.').collect();
+    if let Some(at) = tokens.iter().position(|token| is_computed(token)) {
+        tokens.splice(at.., [">"]);
+    }
+    let filter = tokens.join(".");
+    to.subjects
+        .iter()
+        .any(|subject| collides(subject.as_bytes(), filter.as_bytes()))
+}
+
+/// The writable streams to close next. A stream that stores what others republish is closed after them.
+pub(super) fn next_to_close(originals: &Originals) -> Vec<&Original> {
+    let mut rest: Vec<&Original> = originals.values().collect();
+    loop {
+        let republishing: Vec<_> = rest
+            .iter()
+            .map(|original| original.config())
+            .filter(|config| config.republish.is_some())
+            .collect();
+        let is_fed = |original: &&Original| {
+            republishing
+                .iter()
+                .any(|from| republishes_into(from, original.config()))
+        };
+        let (fed, mut first): (Vec<_>, Vec<_>) = rest.into_iter().partition(is_fed);
+        // The rest is a cycle, or empty.
+        let is_last = first.is_empty();
+        if is_last {
+            first.clone_from(&fed);
+        }
+        first.retain(|original| original.is_writable());
+        if is_last || !first.is_empty() {
+            return first;
+        }
+        rest = fed;
+    }
 }
 
 /// The streams that keep growing after the close, since they copy, perhaps through others, from one that does not move.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use natterjack_client::RequestError;
 use natterjack_jsapi::account::{AccountInfo, Limits};
 use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming::{FILL, is_incoming};
-use natterjack_jsapi::stream::{Retention, Storage, StreamConfig};
+use natterjack_jsapi::stream::{Retention, Storage, StreamConfig, StreamInfo};
 
 use super::account::Account;
 use super::consumers;
@@ -37,12 +37,18 @@ pub(super) async fn check(session: &Session, accounts: &[Account]) -> anyhow::Re
             .await?
             .with_context(|| format!("{} has no JetStream for this account", old.label))?;
         let originals = account.originals().await?;
+        ensure!(
+            session.args.is_on("cutover") || !originals.values().any(|original| original.is_closed),
+            "a cutover has closed {} to publishers; complete it with --cutover, or undo it with --rollback",
+            old.label
+        );
         let mut findings = Findings::default();
         findings.check_new_side(account, &old_account, &originals).await?;
         originals
             .values()
             .for_each(|original| findings.check_stream(original.config(), new, &originals));
-        for name in &account.excluded {
+        let names = old.stream_names().await?;
+        for name in account.excluded.iter().filter(|name| names.contains(name)) {
             findings.notes.insert(format!(
                 "Stream {name} is excluded, and stays open on the old side"
             ));
@@ -163,6 +169,7 @@ impl Findings {
             self.needs.insert(format!(
                 "a Natterjack server that answers {FILL}, and a user who may publish to `$JS.API.>`"
             ));
+            return Ok(());
         }
         let (needed, allowed) = (old.client.max_payload(), new.client.max_payload());
         if needed > allowed {
@@ -181,7 +188,7 @@ impl Findings {
         self.check_names(new, originals).await
     }
 
-    /// Finds streams of the new side that are neither copies in progress nor opened by a cutover.
+    /// Finds streams of the new side that are neither copies in progress nor opened by a cutover, or were deleted since.
     async fn check_names(&mut self, new: &Side, originals: &Originals) -> anyhow::Result<()> {
         let names = new.stream_names().await?;
         let is_cutover_begun = originals.values().any(|original| original.is_closed);
@@ -190,18 +197,35 @@ impl Findings {
             .filter_map(|name| originals.get(name))
             .map(async |original| {
                 let existing = retry(async || stream_info(new, original.name(), "").await).await?;
-                let is_taken = existing.is_some_and(|(info, _)| {
-                    let is_complete = original.config().mirror.is_some()
-                        || info.state.last_seq >= original.info.state.last_seq;
-                    let is_opened = is_cutover_begun && !original.is_writable() && is_complete;
-                    !is_incoming(&info.config) && !is_opened
-                });
-                Ok(is_taken.then(|| original.name()))
+                let open = existing
+                    .map(|(info, _)| info)
+                    .filter(|info| !is_incoming(&info.config));
+                let is_complete = |info: &StreamInfo| {
+                    original.config().mirror.is_some() || info.state.last_seq >= original.info.state.last_seq
+                };
+                let is_moved = |info| is_cutover_begun && !original.is_writable() && is_complete(info);
+                let (is_taken, is_open) = (open.as_ref().is_some_and(|info| !is_moved(info)), open.is_some());
+                Ok((original.name(), is_taken, is_open))
             });
-        let taken: BTreeSet<&str> = concurrently(REQUESTS_MAX, steps)
-            .await?
-            .into_iter()
-            .flatten()
+        let existing = concurrently(REQUESTS_MAX, steps).await?;
+        // A cutover opens no copy before all exist.
+        let is_deleted =
+            |original: &&Original| original.is_closed && !names.iter().any(|name| name == original.name());
+        let deleted: Vec<&str> = originals
+            .values()
+            .filter(is_deleted)
+            .map(Original::name)
+            .collect();
+        if !deleted.is_empty() && existing.iter().any(|(_, _, is_open)| *is_open) {
+            let names = first_few(deleted.into_iter());
+            self.needs.insert(format!(
+                "--exclude these streams, which were deleted since the cutover: {names}"
+            ));
+        }
+        let taken: BTreeSet<&str> = existing
+            .iter()
+            .filter(|(_, is_taken, _)| *is_taken)
+            .map(|(name, ..)| *name)
             .collect();
         if !taken.is_empty() {
             let names = first_few(taken.into_iter());

@@ -1,6 +1,6 @@
 //! Returns the old side to what it was before a cutover.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
@@ -12,20 +12,47 @@ use crate::session::{Session, sleep};
 use crate::view::human::{first_few, plural};
 use crate::view::output::log;
 
-/// Opens all closed streams, and returns their number.
+/// Opens the stream `name` if it is closed, and returns whether it was.
+async fn reopen_one(old: &Side, name: &str) -> anyhow::Result<bool> {
+    match Original::get(old, name).await? {
+        Some(original) if original.is_closed => original.reopen(old).await.map(|()| true),
+        _ => Ok(false),
+    }
+}
+
+/// Opens all closed streams, and returns their number. One that is offline does not delay the others.
 pub(super) async fn reopen(old: &Side) -> anyhow::Result<usize> {
     let mut reopened = BTreeSet::new();
-    loop {
-        // A request to close a stream may still be on its way.
-        sleep(SETTLE_TIME).await;
-        let mut closed = Original::get_all(old, &[]).await?;
-        closed.retain(|_, original| original.is_closed);
-        if closed.is_empty() {
-            return Ok(reopened.len());
+    retry(async || {
+        loop {
+            // A request to close a stream may still be on its way.
+            sleep(SETTLE_TIME).await;
+            let steps = old
+                .stream_names()
+                .await?
+                .into_iter()
+                .map(async |name| Ok((reopen_one(old, &name).await, name)));
+            let (mut has_changed, mut failures) = (false, BTreeMap::new());
+            for (result, name) in concurrently(REQUESTS_MAX, steps).await? {
+                match result {
+                    Ok(false) => {}
+                    Ok(true) => {
+                        has_changed = true;
+                        reopened.insert(name);
+                    }
+                    Err(error) => drop(failures.insert(name, error)),
+                }
+            }
+            if !has_changed {
+                let names = first_few(failures.keys().map(String::as_str));
+                let first = failures.into_values().next();
+                return first
+                    .map_or(Ok(reopened.len()), Err)
+                    .context(format!("all streams are open, except perhaps {names}"));
+            }
         }
-        concurrently(REQUESTS_MAX, closed.values().map(|original| original.reopen(old))).await?;
-        reopened.extend(closed.into_keys());
-    }
+    })
+    .await
 }
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -49,6 +76,11 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         .await?
         .into_iter()
         .sum::<usize>();
+    if count == 0 {
+        return Ok(session
+            .out
+            .status(format_args!("No stream of --from was closed."))?);
+    }
     Ok(session.out.status(format_args!(
         "Reopened {}; the old side takes publishes.",
         plural(count, "stream")
@@ -58,7 +90,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 /// Fails if the new side has taken publishes that the old one lacks.
 async fn check_unused(session: &Session, old: &Side, address: &str) -> anyhow::Result<()> {
     let new = Side::open(session, "new", address).await?;
-    let originals = Original::get_all(old, &[]).await?;
+    let originals = Original::get_all(old, &session.args.list("exclude")).await?;
     let steps = originals
         .values()
         .filter(|original| original.is_closed)

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use natterjack_client::{Client, RequestError};
 use natterjack_jsapi::json::{self, GoFields};
@@ -10,6 +11,7 @@ use natterjack_jsapi::{ApiError, errors};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::connect::without_password;
 use crate::context::{Context, Store};
@@ -19,6 +21,8 @@ use crate::view::output::log;
 /// How long a step is repeated. It covers elections and the restart of a server.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Time for a subscription or a response to reach the other servers of a cluster.
+const PROPAGATION_TIME: Duration = Duration::from_millis(250);
 /// Number of streams whose small requests are in flight at a time.
 pub(super) const REQUESTS_MAX: usize = 32;
 
@@ -124,6 +128,50 @@ impl Side {
             .map(str::to_owned)
             .collect())
     }
+}
+
+/// Fails if two of `sides` reach the same JetStream account. Each has a response sent to a subject on which all listen,
+/// which needs no permission beyond the API.
+pub(super) async fn ensure_distinct(sides: &[&Side]) -> anyhow::Result<()> {
+    let Some(inbox) = sides.first().map(|side| side.client.new_inbox()) else {
+        return Ok(());
+    };
+    let mut subscriptions = Vec::new();
+    for side in sides {
+        subscriptions.push(side.client.subscribe(format!("{inbox}.*")).await?);
+        side.client.flush().await?;
+    }
+    sleep(PROPAGATION_TIME).await;
+    for (number, side) in sides.iter().enumerate() {
+        let call = format!("{}INFO", side.api_prefix);
+        side.client
+            .publish_with_reply(call, format!("{inbox}.{number}"), &[])
+            .await?;
+    }
+    let checks = subscriptions
+        .iter_mut()
+        .enumerate()
+        .map(async |(number, responses)| {
+            while let Ok(Some(response)) = timeout(PROPAGATION_TIME, responses.next()).await {
+                let asker = response
+                    .subject()
+                    .rsplit('.')
+                    .next()
+                    .and_then(|number| number.parse().ok());
+                let other = asker
+                    .filter(|asker: &usize| *asker != number)
+                    .and_then(|asker| sides.get(asker));
+                if let Some(other) = other.filter(|other| other.api_prefix == sides[number].api_prefix) {
+                    bail!(
+                        "{} and {} are the same account, or are connected",
+                        sides[number].label,
+                        other.label
+                    );
+                }
+            }
+            Ok(())
+        });
+    try_join_all(checks).await.map(drop)
 }
 
 pub(super) fn decode<T: GoFields + Default>(body: &[u8]) -> anyhow::Result<T> {

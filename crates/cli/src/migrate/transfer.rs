@@ -83,6 +83,10 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) async fn run(&mut self, pass: Pass) -> anyhow::Result<bool> {
+        // Removing first keeps the copy of a full stream within the account's limits.
+        if self.writer.state.messages > 0 {
+            self.writer.remove_before(self.original.state.first_seq).await?;
+        }
         let Some(subjects) = self.append().await? else {
             return Ok(false);
         };
@@ -163,14 +167,7 @@ impl<'a> Transfer<'a> {
         self.writer
             .remove(spans_of(&std::mem::take(&mut state.deleted)))
             .await?;
-        // Later messages are not copied yet, and must not be skipped.
-        let last_seq = self.writer.state.last_seq;
-        self.writer
-            .set_range(&StreamState {
-                last_seq,
-                ..state.clone()
-            })
-            .await?;
+        self.writer.remove_before(state.first_seq).await?;
         Ok(state)
     }
 

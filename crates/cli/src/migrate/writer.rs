@@ -115,6 +115,15 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Removes the messages before `first_seq`. Skips none that are not copied yet.
+    pub(super) async fn remove_before(&mut self, first_seq: u64) -> anyhow::Result<()> {
+        self.set_range(&StreamState {
+            first_seq,
+            ..self.state.clone()
+        })
+        .await
+    }
+
     pub(super) async fn remove(&mut self, spans: Vec<Span>) -> anyhow::Result<()> {
         for run in runs(spans, self.room(), |span| {
             text_size(&span.subject) + OVERHEAD_BYTES

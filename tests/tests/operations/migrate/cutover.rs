@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
-use natterjack_tests::{Outcome, Server, eventually, patient, run_within};
-use rustix::process::Signal;
+use natterjack_tests::{Outcome, Server, cluster, eventually, patient, run_within};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -95,6 +95,12 @@ fn an_unfinished_cutover_is_undone_or_completed() -> Outcome {
         assert_eq!(info(&before, "S").await?["config"], config);
         new.signal(Signal::CONT)?;
 
+        let tool = stuck_cutover(&old, &new, "1h").await?;
+        let pid = tool.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        kill_process(pid.ok_or("the tool has ended")?, Signal::HUP)?;
+        assert!(end(tool).await?.stderr.contains("was undone"));
+        new.signal(Signal::CONT)?;
+
         for is_undone in [true, false] {
             publish_all(&before, ["s".into()]).await?;
             let mut tool = stuck_cutover(&old, &new, "1h").await?;
@@ -104,6 +110,8 @@ fn an_unfinished_cutover_is_undone_or_completed() -> Outcome {
             .await?;
             tool.kill().await?;
             new.signal(Signal::CONT)?;
+            let plan = end(start(old.url(), new.url(), &["--plan"])?).await?;
+            assert!(plan.stderr.contains("a cutover has closed"), "{plan:?}");
             if is_undone {
                 migrate(old.url(), new.url(), &["--rollback"]).await?;
                 assert_eq!(info(&before, "S").await?["config"], config);
@@ -119,6 +127,13 @@ fn an_unfinished_cutover_is_undone_or_completed() -> Outcome {
         let refused = end(start(old.url(), new.url(), &["--rollback"])?).await?;
         assert!(
             refused.stderr.contains("that the old one lacks") && is_closed(&before).await?,
+            "{refused:?}"
+        );
+
+        ask(&after, "STREAM.DELETE.S", &Value::Null).await?;
+        let refused = end(start(old.url(), new.url(), &["--cutover", "-f"])?).await?;
+        assert!(
+            refused.stderr.contains("deleted since the cutover: S"),
             "{refused:?}"
         );
         Ok(())
@@ -144,6 +159,9 @@ fn several_accounts_move_together() -> Outcome {
             create(&client, json!({"name": "S"})).await?;
             patient::publish(&client, "S", &[], user.into()).await?;
         }
+        let shared = ["--from", &url(&old, "b"), "--to", &url(&new, "a")];
+        let refused = end(start(&url(&old, "a"), &url(&new, "a"), &shared)?).await?;
+        assert!(refused.stderr.contains("are the same account"), "{refused:?}");
         let flags = [
             "--from",
             &url(&old, "b"),
@@ -161,5 +179,76 @@ fn several_accounts_move_together() -> Outcome {
             assert_same(&connect(&old, user).await?, &connect(&new, user).await?).await?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn republished_messages_reach_their_stream_before_it_is_closed() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        create(&before, json!({"name": "A", "subjects": ["a.*"]})).await?;
+        for (name, src, dest) in [("M", "m.*", "a.$1"), ("Z", "z.*", "m.{{wildcard(1)}}")] {
+            create(
+                &before,
+                json!({"name": name, "subjects": [src], "republish": {"src": src, "dest": dest}}),
+            )
+            .await?;
+        }
+        let publish_until_closed = async { while before.request("z.1", "".into()).await.is_ok() {} };
+        let (moved, ()) = tokio::join!(
+            migrate(old.url(), new.url(), &["--cutover", "-f"]),
+            publish_until_closed
+        );
+        moved?;
+        assert_eq!(
+            info(&after, "A").await?["state"]["messages"],
+            info(&after, "Z").await?["state"]["messages"]
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_full_stream_is_copied_within_the_limit_of_its_account() -> Outcome {
+    run_within(LIMIT, async {
+        let limited = "accounts { A { jetstream { max_file: 30000 }, users: [{user: a, password: a}] } }, no_auth_user: a";
+        let (old, new) = sides(None, limited).await?;
+        let before = old.client().await?;
+        create(&before, json!({"name": "S", "max_bytes": 20000})).await?;
+        for _ in 0..2 {
+            for _ in 0..25 {
+                patient::publish(&before, "S", &[], vec![0; 1000].into()).await?;
+            }
+            migrate(old.url(), new.url(), &[]).await?;
+        }
+        assert_same(&before, &new.client().await?).await
+    })
+}
+
+#[test]
+fn an_offline_stream_does_not_keep_the_others_closed() -> Outcome {
+    run_within(LIMIT, async {
+        let (mut old, new) = (cluster(3, "").await?, Server::start().await?);
+        let mut leaders = Vec::new();
+        let client = old[0].client().await?;
+        for name in ["S", "A", "B"] {
+            create(&client, json!({"name": name, "subjects": [name.to_lowercase()]})).await?;
+            let leader = info(&client, name).await?["cluster"]["leader"].take();
+            leaders.push(leader.as_str().ok_or("no leader")?[1..].parse::<usize>()? - 1);
+        }
+        migrate(old[0].url(), new.url(), &["--cutover", "-f"]).await?;
+        let other = leaders
+            .iter()
+            .find(|at| **at != leaders[0])
+            .ok_or("one server has all streams")?;
+        old[*other].kill().await?;
+        let survivor = &old[leaders[0]];
+        let _rollback = start(survivor.url(), new.url(), &["--rollback", "-f"])?;
+        let client = survivor.client().await?;
+        eventually("the open stream", SOON, || async {
+            Ok((!is_closed(&client).await?).then_some(()))
+        })
+        .await
     })
 }

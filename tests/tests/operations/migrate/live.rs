@@ -54,6 +54,7 @@ impl Applications {
 
     async fn until_done<T, F: Future<Output = Outcome<T>>>(&self, attempt: impl Fn(Context) -> F) -> T {
         loop {
+            // Paces the load, and the attempts during an outage.
             sleep(PACE).await;
             let side = self.side.borrow().clone();
             if let Ok(Ok(result)) = timeout(ATTEMPT, attempt(side)).await {

@@ -1,6 +1,7 @@
 //! `import` and `export`: converts the store directory of a stopped server, by running the same command of
 //! `natterjack-server`.
 
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, anyhow};
@@ -20,7 +21,6 @@ pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
     if let Some(config) = args.non_empty("config") {
         command.args(["--config", config]);
     }
-    let status = command.status().with_context(|| program.display().to_string())?;
-    let code = status.code().and_then(|code| u8::try_from(code).ok());
-    Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
+    // Replacing this process lets signals reach the command.
+    Err(command.exec()).with_context(|| program.display().to_string())
 }

@@ -14,7 +14,7 @@ pub enum NatsStoreError {
     /// The file with this name fails its checksum or cannot be decoded.
     #[error("{0} is damaged")]
     Damaged(&'static str),
-    #[error("it is encrypted, and no key fits: name nats-server's configuration with -c")]
+    #[error("it is encrypted, and no key fits: -c must name nats-server's configuration with its key")]
     NoKey,
     #[error("meta.inf cannot be decrypted")]
     UndecryptableMeta,

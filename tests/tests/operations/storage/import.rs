@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use natterjack_tests::{
-    Finished, Outcome, Server, earlier_nats_server, eventually, finish, healthy, joined, nats_server,
-    patient, run_within, server_binary,
+    Finished, Outcome, Server, cli_binary, earlier_nats_server, eventually, finish, healthy, joined,
+    nats_server, patient, run_within, server_binary,
 };
 use serde_json::{Value, json};
 
@@ -173,7 +173,8 @@ fn no_server_starts_on_an_interrupted_import_until_it_is_repeated() -> Outcome {
                 .status()?
                 .success()
         );
-        let mut command = tokio::process::Command::new(server_binary()?);
+        let mut command = tokio::process::Command::new(cli_binary()?);
+        command.env("NATTERJACK_SERVER", server_binary()?);
         command.arg("import").arg(old.path()).arg("--to").arg(new.path());
         let mut first = command.stdout(std::process::Stdio::piped()).spawn()?;
         let mut lines = tokio::io::BufReader::new(first.stdout.take().ok_or("no pipe")?).lines();
@@ -199,6 +200,21 @@ fn no_server_starts_on_an_interrupted_import_until_it_is_repeated() -> Outcome {
         assert_eq!(
             ask(&launch(None, new.path()).await?, "INFO", Value::Null).await?["streams"],
             3
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn unrelated_streams_of_one_name_are_not_taken_for_replicas() -> Outcome {
+    run_within(LIMIT, async {
+        let (one, other, new) = (tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?);
+        exported(1, one.path()).await?;
+        exported(1, other.path()).await?;
+        let done = import(&[one.path(), other.path()], new.path()).await?;
+        assert!(
+            done.status.code() == Some(1) && done.stdout.contains("not replicas of one cluster"),
+            "{done:?}"
         );
         Ok(())
     })

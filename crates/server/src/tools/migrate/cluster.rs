@@ -67,6 +67,12 @@ impl Cluster {
         latest.unwrap_or(own)
     }
 
+    /// Whether the raft states show that the servers of both copies belong to one cluster.
+    pub(super) fn has_same_meta_group(&self, a: &StreamDir, b: &StreamDir) -> bool {
+        let states = self.state_of(&a.folder).zip(self.state_of(&b.folder));
+        states.is_some_and(|(a, b)| a.is_of_same_cluster(b))
+    }
+
     pub(super) fn standing(&self, copy: &StreamDir) -> Standing<'_> {
         let (key, Some(own)) = (key_of(copy), self.state_of(&copy.folder)) else {
             return Standing::Unknown;

@@ -136,7 +136,15 @@ fn choose_one(title: &str, copies: Vec<StreamDir>, cluster: &Cluster, report: &m
             report.line(format_args!("  {}: {text}{verdict}", copy.folder.display()));
         }
         let best = *order.first()?;
-        if let (Some(summary), Ok(meta)) = (&summaries[best], &copies[best].meta)
+        let created = |index: &usize| summaries[*index].map(|summary| summary.created_ns);
+        let is_unrelated = |index: &usize| {
+            created(index).is_some_and(|time| Some(time) != created(&best))
+                && !cluster.has_same_meta_group(&copies[*index], &copies[best])
+        };
+        if (0..copies.len()).any(|index| is_unrelated(&index)) {
+            report.damage("these are not replicas of one cluster: only the chosen stream is imported, with its consumers");
+            order.retain(|index| !is_unrelated(index));
+        } else if let (Some(summary), Ok(meta)) = (&summaries[best], &copies[best].meta)
             && is_disputed(summary, &summaries, &meta.config)
         {
             report.damage(

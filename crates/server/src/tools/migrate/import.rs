@@ -73,6 +73,12 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
     let result = result.await;
     host.shut_down().await;
     result?;
+    if report.is_unfinished {
+        report.line(
+            "The new store has refused a stream. No server starts on it until the import has been run again",
+        );
+        return Ok(report);
+    }
     unfinished::unmark(&store)?;
     let after: Vec<_> = folders
         .iter()
@@ -287,6 +293,7 @@ async fn import_stream(
         (Ok(state), Ok(read)) => (state, read),
         (imported, read) => {
             let unreadable = read.err().filter(|why| why != REFUSED);
+            report.is_unfinished |= unreadable.is_none();
             let why = unreadable.or_else(|| imported.err().map(|error| error.to_string()));
             report.line(title);
             report.damage(format_args!("is left out: {}", why.as_deref().unwrap_or(REFUSED)));
@@ -304,6 +311,7 @@ async fn import_stream(
     }
     if stream.replicas > kept_replicas {
         report.line(replicas_notice(stream.replicas));
+        report.line("  may lack the latest messages, since the stores of its other replicas were not given");
     }
     read.damage.iter().for_each(|line| report.damage(line));
     for (name, why) in &left_out {

@@ -51,6 +51,8 @@ struct Args {
 #[derive(Debug, Default)]
 struct Report {
     is_damaged: bool,
+    /// Whether a stream is missing through a fault of the destination, such as a full disk.
+    is_unfinished: bool,
 }
 
 impl Report {

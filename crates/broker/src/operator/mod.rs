@@ -165,10 +165,7 @@ pub fn check_reload(
     resolver: Option<&Resolver>,
 ) -> Result<(), ReloadError> {
     let before = broker.config.load().trust.clone();
-    check_unchanged(
-        (before.as_deref(), broker.operator.resolver.get()),
-        (trust, resolver),
-    )?;
+    check_unchanged(before.as_deref(), broker.operator.resolver.get(), trust, resolver)?;
     let Some(trust) = trust else { return Ok(()) };
     // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
@@ -180,8 +177,10 @@ pub fn check_reload(
 /// # Errors
 /// The one that differs.
 pub fn check_unchanged(
-    (before, previous_resolver): (Option<&Trust>, Option<&Resolver>),
-    (trust, resolver): (Option<&Trust>, Option<&Resolver>),
+    before: Option<&Trust>,
+    previous_resolver: Option<&Resolver>,
+    trust: Option<&Trust>,
+    resolver: Option<&Resolver>,
 ) -> Result<(), ReloadError> {
     let unsupported = |name, old: &dyn Debug, new: &dyn Debug| {
         Err(ReloadError::Unsupported {

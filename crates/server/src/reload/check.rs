@@ -47,9 +47,13 @@ pub(crate) fn between(previous: &Settings, mut updated: Settings) -> Result<(), 
     let [before, after] = [previous, &updated].map(|settings| settings.leafnodes.clone().unwrap_or_default());
     before.changes(&after).map_err(unsupported)?;
     changes(&previous.options, &updated.options).map_err(unsupported)?;
-    let [before, after] = [previous, &updated]
-        .map(|settings| (settings.trust.as_deref(), settings.operators.resolver.as_ref()));
-    operator::check_unchanged(before, after).map_err(unsupported)?;
+    operator::check_unchanged(
+        previous.trust.as_deref(),
+        previous.operators.resolver.as_ref(),
+        updated.trust.as_deref(),
+        updated.operators.resolver.as_ref(),
+    )
+    .map_err(unsupported)?;
     previous.mqtt.changes(&updated.mqtt).map_err(unsupported)?;
     previous
         .encryption

@@ -58,10 +58,11 @@ fn a_stopping_server_leaves_other_clusters_the_addresses_of_its_own() -> Outcome
         let is_linked = async |server: &Server, kind: &str, count: usize| {
             eventually(kind, SOON, || async {
                 let links = &page(server, "/gatewayz").await?[kind]["A"];
-                Ok(
-                    (links.as_array().map_or(usize::from(links.is_object()), Vec::len) == count)
-                        .then_some(()),
-                )
+                Ok((links
+                    .as_array()
+                    .map_or_else(|| usize::from(links.is_object()), Vec::len)
+                    == count)
+                    .then_some(()))
             })
             .await
         };

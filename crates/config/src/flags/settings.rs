@@ -1,0 +1,109 @@
+//! Applies the flags for clusters, TLS and logs, which [`Options`](crate::options::Options) does not hold.
+
+use super::{Flags, Id, parse_bool, port};
+use crate::loader::known::profiler_warning;
+use crate::security::tls::{KeyPair, Tls};
+use crate::settings::Settings;
+use crate::topology::cluster::{Cluster, RouteUrl};
+
+impl Flags {
+    /// Applies the flags to `settings`.
+    ///
+    /// # Errors
+    /// A message for standard error if a URL is invalid or the TLS flags are incomplete.
+    pub fn apply_to(&self, settings: &mut Settings) -> Result<(), String> {
+        self.apply(&mut settings.options);
+        for (id, value) in &self.values {
+            let on = parse_bool(value).unwrap_or(false);
+            match id {
+                // An empty address disables a cluster configured in the file.
+                Id::Cluster if value.is_empty() => settings.cluster = None,
+                Id::Cluster => apply_cluster_url(value, settings.cluster.get_or_insert_default())?,
+                Id::Routes => {
+                    let urls = value.split(',').filter(|url| !url.trim().is_empty());
+                    let routes = urls.map(|url| {
+                        RouteUrl::parse(url).ok_or_else(|| "error parsing route url of --routes".to_owned())
+                    });
+                    settings.cluster.get_or_insert_default().routes = routes.collect::<Result<_, _>>()?;
+                }
+                Id::ClusterName => settings.cluster.get_or_insert_default().name.clone_from(value),
+                Id::NoAdvertise => settings.cluster.get_or_insert_default().no_advertise = on,
+                Id::ClusterAdvertise => settings
+                    .cluster
+                    .get_or_insert_default()
+                    .advertise
+                    .clone_from(value),
+                Id::HttpsPort => settings.encryption.https_port = port(value),
+                Id::Syslog => settings.presentation.syslog = on,
+                Id::RemoteSyslog => settings.presentation.remote_syslog.clone_from(value),
+                Id::Profile if port(value) != 0 => settings.remarks.push(profiler_warning("--profile")),
+                Id::ConnectRetries => {
+                    let retries = value.parse().unwrap_or(0);
+                    settings.cluster.get_or_insert_default().connect_retries = retries;
+                }
+                _ => {}
+            }
+        }
+        settings.name_cluster();
+        self.apply_tls(settings)
+    }
+
+    /// Replaces the file's TLS certificate with the one from the flags, like nats-server's `overrideTLS`.
+    fn apply_tls(&self, settings: &mut Settings) -> Result<(), String> {
+        let is_on = |id| self.last(id).and_then(parse_bool);
+        let named = [Id::Tls, Id::TlsVerify, Id::TlsCert, Id::TlsKey, Id::TlsCaCert];
+        if is_on(Id::Tls) == Some(false) {
+            settings.encryption.tls = None;
+            return Ok(());
+        } else if named.iter().all(|id| self.last(*id).is_none()) {
+            return Ok(());
+        }
+        let file = |id| self.last(id).filter(|file| !file.is_empty()).map(str::to_owned);
+        let missing = |what: &str| format!("TLS Server {what} must be present and valid");
+        let pair = KeyPair {
+            cert_file: file(Id::TlsCert).ok_or_else(|| missing("certificate"))?,
+            key_file: file(Id::TlsKey).ok_or_else(|| missing("private key"))?,
+        };
+        let tls = settings.encryption.tls.get_or_insert_default();
+        *tls = Tls {
+            certificates: vec![pair],
+            ca_file: file(Id::TlsCaCert),
+            verify: is_on(Id::TlsVerify) == Some(true),
+            verify_if_given: self
+                .last(Id::TlsVerify)
+                .is_some_and(|value| value.eq_ignore_ascii_case("optional")),
+            // nats-server replaces only the handshake configuration and keeps these options.
+            map: tls.map,
+            timeout_ns: tls.timeout_ns,
+            handshake: tls.handshake,
+            rate_limit: tls.rate_limit,
+            pinned: std::mem::take(&mut tls.pinned),
+            ..Tls::default()
+        };
+        Ok(())
+    }
+}
+
+/// Parses the `nats://user:password@host:port` of `--cluster`; the port may be -1.
+fn apply_cluster_url(text: &str, cluster: &mut Cluster) -> Result<(), String> {
+    let invalid = || {
+        format!(
+            "error parsing --cluster: {}",
+            text.rsplit('@').next().unwrap_or_default()
+        )
+    };
+    let (rest, free) = match text.strip_suffix(":-1") {
+        Some(rest) => (rest, true),
+        None => (text, false),
+    };
+    let url = RouteUrl::parse(rest).ok_or_else(invalid)?;
+    cluster.port = if free { -1 } else { url.port.into() };
+    cluster.host = url.host;
+    if url.user.is_some() {
+        if url.password.is_none() {
+            return Err("expected cluster password to be set".into());
+        }
+        (cluster.user, cluster.password) = (url.user, url.password);
+    }
+    Ok(())
+}

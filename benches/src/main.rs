@@ -83,18 +83,16 @@ fn compare(scenario: &Scenario, ours: &Program, peer: Option<&Program>, percent:
     let run = |program| {
         let mut run = Run {
             percent,
+            peer: peer.cloned(),
             figures: Vec::new(),
         };
-        let server = if scenario.is_replicated {
-            Server::start_three(program, scenario.config)
-        } else {
-            Server::start(program, true, scenario.config)
-        };
+        let server = Server::start_for_scenario(program, scenario.is_replicated, scenario.config);
         let outcome = server.and_then(|server| (scenario.run)(server, &mut run));
         (run.figures, outcome)
     };
     let (figures, outcome) = run(ours);
-    let (peer_figures, peer_outcome) = peer.map_or_else(|| (Vec::new(), Ok(())), run);
+    let compared = peer.filter(|_| !scenario.is_ours_only);
+    let (peer_figures, peer_outcome) = compared.map_or_else(|| (Vec::new(), Ok(())), run);
     say(&figure_lines(scenario.name, &figures, &peer_figures));
     if let Err(error) = peer_outcome {
         say(&format!("nats-server got no further: {error:#}\n"));

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -85,6 +85,23 @@ impl Server {
         let mut first = all.remove(0);
         first.others = all;
         Ok(first)
+    }
+
+    /// Starts one server with JetStream, or three.
+    ///
+    /// # Errors
+    /// They do not start.
+    pub fn start_for_scenario(program: &Program, is_replicated: bool, config: &str) -> Result<Self> {
+        if is_replicated {
+            Self::start_three(program, config)
+        } else {
+            Self::start(program, true, config)
+        }
+    }
+
+    /// Its executable.
+    pub(crate) fn program(&self) -> &Path {
+        &self.inner.launcher.program
     }
 
     /// Whether it belongs to a cluster.

@@ -21,6 +21,7 @@ pub(crate) struct Arguments {
 const STORE: &str = "store";
 const GENERATOR: &str = "natterjack-benches";
 const SERVER: &str = "natterjack-server";
+const CLI: &str = "natterjack";
 
 /// Builds the programs and runs the cases. With `--ours`, measures that server instead of building one.
 pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
@@ -29,8 +30,8 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outc
         return Ok(Outcome::of_step(run(&mut command(workspace, "cargo", &store))?));
     }
     let needs_server = !arguments.given.iter().any(|word| word.starts_with("--ours"));
-    let server = needs_server.then_some(SERVER);
-    let folder = build(workspace, [GENERATOR, "minimal-server"].into_iter().chain(server))?;
+    let ours = needs_server.then_some([SERVER, CLI]).into_iter().flatten();
+    let folder = build(workspace, [GENERATOR, "minimal-server"].into_iter().chain(ours))?;
     let mut generator = command(workspace, folder.join(GENERATOR), &[]);
     if needs_server {
         generator.arg("--ours").arg(folder.join(SERVER));
@@ -49,11 +50,20 @@ pub(crate) fn generator(workspace: &Workspace) -> Result<PathBuf> {
 
 /// Makes release builds of `programs`, and returns their folder.
 fn build<'a>(workspace: &Workspace, programs: impl IntoIterator<Item = &'a str>) -> Result<PathBuf> {
-    // With both packages selected, their programs share the builds of all dependencies.
+    // With all three packages selected, their programs share the builds of all dependencies.
     let mut build = command(
         workspace,
         "cargo",
-        &["build", "--release", "-p", SERVER, "-p", GENERATOR],
+        &[
+            "build",
+            "--release",
+            "-p",
+            SERVER,
+            "-p",
+            "natterjack-cli",
+            "-p",
+            GENERATOR,
+        ],
     );
     build.args(programs.into_iter().flat_map(|program| ["--bin", program]));
     ensure!(run(&mut build)?, "the release build failed");

@@ -1,5 +1,6 @@
-//! Scenarios with thousands of streams, large removals and overload. Each takes minutes, and yields several figures.
+//! Scenarios with thousands of streams, large removals, overload and a migration. Each takes minutes, and yields several figures.
 
+mod migrate;
 mod overload;
 mod storage;
 mod streams;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::jetstream::api;
 use super::ready::when_ready;
+use crate::program::Program;
 use crate::server::Server;
 use crate::wire::Wire;
 
@@ -32,6 +34,8 @@ pub struct Scenario {
     pub name: &'static str,
     /// Whether it needs a cluster of three.
     pub is_replicated: bool,
+    /// Whether nats-server has no figures of its own in it.
+    pub is_ours_only: bool,
     /// Lines of the configuration of both servers.
     pub config: &'static str,
     /// Runs it. The figures from before an error remain valid.
@@ -46,8 +50,16 @@ const fn scenario(
     Scenario {
         name,
         is_replicated,
+        is_ours_only: false,
         config: CONFIG,
         run,
+    }
+}
+
+const fn migration(name: &'static str, is_replicated: bool) -> Scenario {
+    Scenario {
+        is_ours_only: true,
+        ..scenario(name, is_replicated, migrate::from_peer)
     }
 }
 
@@ -63,6 +75,8 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("scale/r3/starved", true, overload::starved),
     scenario("scale/r1/flood", false, overload::flood),
     scenario("scale/r3/flood", true, overload::flood),
+    migration("scale/r1/migrate", false),
+    migration("scale/r3/migrate", true),
 ];
 
 /// The size and the results of a scenario's run.
@@ -70,6 +84,8 @@ pub const SCENARIOS: &[Scenario] = &[
 pub struct Run {
     /// Streams, consumers and messages are this share of the full scenario's.
     pub percent: usize,
+    /// The nats-server, if one was given.
+    pub peer: Option<Program>,
     /// The figures so far, with their names.
     pub figures: Vec<(String, f64)>,
 }

@@ -12,7 +12,7 @@ use crate::server::Server;
 
 /// Requests in flight.
 const DEPTH: usize = 32;
-const CONSUMERS_PER_STREAM: usize = 10;
+pub(super) const CONSUMERS_PER_STREAM: usize = 10;
 const MINUTE: Duration = Duration::from_secs(60);
 /// How long an idle server is watched.
 const IDLE: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ pub(super) fn create_streams(client: &mut Client, server: &Server, numbers: Rang
     client.send_all(DEPTH, numbers.map(request))
 }
 
-pub(super) fn create_consumers(client: &mut Client, numbers: Range<usize>) -> Result<()> {
+pub(super) fn create_consumers(client: &mut Client, numbers: impl Iterator<Item = usize>) -> Result<()> {
     let request = |n| {
         let (stream, name) = (format!("S{}", n / CONSUMERS_PER_STREAM), format!("C{n}"));
         let config =

@@ -78,7 +78,8 @@ async fn ask(client: &Client, call: &str, request: &Value) -> Outcome<Value> {
 
 async fn create(client: &Client, config: Value) -> Outcome {
     let name = config["name"].as_str().ok_or("no name")?;
-    ask(client, &format!("STREAM.CREATE.{name}"), &config)
+    let call = format!("STREAM.CREATE.{name}");
+    patient::until_accepted(&call, || ask(client, &call, &config))
         .await
         .map(drop)
 }

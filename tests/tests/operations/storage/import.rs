@@ -42,6 +42,15 @@ async fn ask(server: &Server, call: &str, request: Value) -> Outcome<Value> {
     }
 }
 
+/// Creates a stream on three nats-servers, whose leader places none on a member until it has that member's statistics.
+async fn create_replicated(server: &Server, name: &str, mut config: Value) -> Outcome {
+    (config["name"], config["num_replicas"]) = (name.into(), 3.into());
+    let call = format!("STREAM.CREATE.{name}");
+    patient::until_accepted(&call, || ask(server, &call, config.clone()))
+        .await
+        .map(drop)
+}
+
 /// Leaves the stores of a cluster in `folder` whose first server has missed removals and an update.
 async fn leave_stale_replicas(program: &Path, folder: &Path) -> Outcome {
     let mut servers = three(Some(program), folder).await?;
@@ -52,12 +61,7 @@ async fn leave_stale_replicas(program: &Path, folder: &Path) -> Outcome {
         ("GONE", "storage", "file"),
         ("RAM", "storage", "memory"),
     ] {
-        ask(
-            &servers[1],
-            &format!("STREAM.CREATE.{name}"),
-            json!({"name": name, "num_replicas": 3, field: value}),
-        )
-        .await?;
+        create_replicated(&servers[1], name, json!({field: value})).await?;
         patient::fill(&servers[1].jetstream().await?, name, 1..=10).await?;
     }
     for (stream, name) in [("S", "gone"), ("S", "ram"), ("JOBS", "w")] {
@@ -262,8 +266,7 @@ fn one_command_moves_a_cluster_whose_first_server_was_behind() -> Outcome {
         let mut servers = three(Some(&peer), old.path()).await?;
         joined(&servers).await?;
         let client = servers[1].client().await?;
-        let config = r#"{"name":"S","num_replicas":3}"#;
-        patient::api(&client, "STREAM.CREATE.S", config).await?;
+        create_replicated(&servers[1], "S", json!({})).await?;
         let config = r#"{"stream_name":"S","config":{"durable_name":"c","ack_policy":"explicit"}}"#;
         patient::api(&client, "CONSUMER.DURABLE.CREATE.S.c", config).await?;
         let jetstream = servers[1].jetstream().await?;

@@ -54,7 +54,10 @@ async fn publish(client: &Client, subject: String, headers: &[(&str, &str)], pay
 async fn fill_plain(client: &Client, replicas: u64) -> Outcome {
     let config = json!({"name": "PLAIN", "subjects": ["p.>"], "storage": "file", "allow_msg_ttl": true, "first_seq": 11,
         "num_replicas": replicas});
-    ask(client, "STREAM.CREATE.PLAIN", config).await?;
+    patient::until_accepted("the stream", || {
+        ask(client, "STREAM.CREATE.PLAIN", config.clone())
+    })
+    .await?;
     for n in 1..=40 {
         let headers: &[(&str, &str)] = match n % 10 {
             3 => &[("Nats-TTL", "1h"), ("Many", "one"), ("Many", "two")],

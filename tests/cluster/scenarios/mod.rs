@@ -416,7 +416,8 @@ pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
 
 async fn registers(cluster: &mut Cluster) -> Outcome<String> {
     cluster.start_all().await?;
-    let load = Load::begin(cluster, 3).await?;
+    let mut load = Load::begin(cluster, 3).await?;
+    load.add_residents(cluster).await?;
     let registers = Registers::begin(cluster).await?;
     let mut faults = vec![Fault::Pause, Fault::Kill];
     if can_cut() {

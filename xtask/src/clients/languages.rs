@@ -64,7 +64,7 @@ pub(super) const ALL: &[(&str, Prepare)] = &[
 pub(super) fn names(workspace: &Workspace, language: &str) -> Result<Vec<String>> {
     let (ending, is_program): (&str, fn(&str) -> bool) = match language {
         "python" => (".py", |name| name.starts_with("test_")),
-        "node" | BROWSER => (".mjs", |name| name != "harness" && name != PROBE),
+        "node" | BROWSER => (".mjs", |name| !name.ends_with("harness") && name != PROBE),
         "java" => (".java", |name| name.ends_with("Cases")),
         "rust" => return rust::names(workspace),
         upstream::LANGUAGE => return Ok(upstream::names()),

@@ -19,6 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/store", &["subject"]),
     ("crates/mqtt", &["subject"]),
     ("crates/ordering", &["jsapi", "store", "subject"]),
+    ("crates/changes", &["jsapi", "subject"]),
     ("crates/cron", &["jsapi"]),
     ("crates/formats", &["jsapi"]),
     (
@@ -35,7 +36,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &["jsapi", "subject", "store", "jetstream", "raft", "runtime"],
     ),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
-    ("crates/console", &["jsapi", "subject"]),
+    ("crates/console", &["changes", "jsapi", "subject"]),
     ("crates/net", &["proto", "jsapi", "auth", "config", "tls"]),
     (
         "crates/broker",
@@ -95,7 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/cli",
         &[
-            "client", "features", "formats", "jsapi", "auth", "config", "subject",
+            "changes", "client", "features", "formats", "jsapi", "auth", "config", "subject",
         ],
     ),
     ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),

@@ -1,0 +1,123 @@
+//! Previews of editing and deleting a consumer. `info` is always the response to `CONSUMER.INFO`.
+
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
+use natterjack_jsapi::json::JsonError;
+use natterjack_jsapi::stream::{Retention, StreamInfo};
+use natterjack_subject::{is_subset, matches};
+use serde_json::{Value, json};
+
+use crate::impact::{Count, Impact, plural};
+use crate::interest::{self, filters};
+use crate::queries::{self, Api, parse};
+
+/// The effect if the stream's info is not available.
+const UNKNOWN_RETENTION: &str =
+    "deletes the messages that only this consumer needs, if the stream has interest retention";
+
+/// The impact of updating the consumer to the configuration `new`. Does not check whether the server would accept it.
+///
+/// # Errors
+/// If `info` or `new` has a value of the wrong type.
+pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, JsonError> {
+    let (consumer, new): (ConsumerInfo, ConsumerConfig) = (parse(info)?, parse(new)?);
+    let old = &consumer.config;
+    let mut impact = Impact::default();
+    let (old_filters, new_filters) = (filters(old), filters(&new));
+    let is_covered = |old: &&[u8]| new_filters.iter().any(|new| is_subset(old, new));
+    let is_narrower = !old_filters.iter().all(is_covered);
+    if is_narrower || new.num_replicas != old.num_replicas {
+        let stream = stream_of(api, &consumer).await;
+        if is_narrower {
+            add_narrowing(api, stream.as_ref(), &consumer, &new, &mut impact).await;
+        }
+        // Zero means as many as the stream has.
+        let inherited = stream.map_or(1, |stream| stream.config.num_replicas);
+        let [before, after] =
+            [old.num_replicas, new.num_replicas].map(|n| if n == 0 { inherited } else { n });
+        impact.add_replicas(before, after, "its position");
+    }
+    let is_lower = |old: i64, new: i64| new > 0 && (old <= 0 || new < old);
+    if is_lower(old.max_deliver, new.max_deliver) && consumer.num_ack_pending > 0 {
+        let count = Count::AtMost(consumer.num_ack_pending.unsigned_abs());
+        let text = format!("gives up on {count} awaiting an ack, if delivered that often already");
+        impact.add("max_deliver", text);
+    }
+    if is_lower(old.inactive_threshold.0, new.inactive_threshold.0) {
+        let text = format!(
+            "deletes the consumer once it is unused for {}",
+            new.inactive_threshold
+        );
+        impact.add("inactive_threshold", text);
+    }
+    Ok(impact)
+}
+
+async fn add_narrowing(
+    api: &impl Api,
+    stream: Option<&StreamInfo>,
+    consumer: &ConsumerInfo,
+    new: &ConsumerConfig,
+    impact: &mut Impact,
+) {
+    let Some(stream) = stream else {
+        return impact.add("filter_subject", UNKNOWN_RETENTION);
+    };
+    if stream.config.retention != Retention::Interest {
+        return;
+    }
+    let stored = stream.state.messages;
+    let mut most = unneeded_by_others(api, stream, consumer).await;
+    if let Some(subjects) = queries::subjects(api, stream, ">").await {
+        // Nothing changes for a subject that matches both before and after.
+        let both = [filters(&consumer.config), filters(new)];
+        let stays = |subject: &str| {
+            both.iter()
+                .all(|any| any.iter().any(|f| matches(subject.as_bytes(), f)))
+        };
+        let affected = subjects.iter().filter(|(subject, _)| !stays(subject));
+        most = most.min(affected.map(|(_, count)| *count).fold(0, u64::saturating_add));
+    }
+    let which = "from the interest stream, which only the old filter kept there";
+    impact.add_deletion("filter_subject", Count::AtMost(most), stored, which);
+}
+
+/// The impact of deleting the consumer. It is never harmless, since the consumer's position is lost.
+///
+/// # Errors
+/// If `info` has a value of the wrong type.
+pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
+    let consumer: ConsumerInfo = parse(info)?;
+    let backlog = interest::backlog(&consumer);
+    let mut impact = Impact::default();
+    impact.add(
+        "",
+        format!(
+            "discards its position, with {} left to process",
+            plural(backlog, "message")
+        ),
+    );
+    match stream_of(api, &consumer).await {
+        None => impact.add("", UNKNOWN_RETENTION),
+        Some(stream) if stream.config.retention == Retention::Interest => {
+            let is_certain = stream.state.consumer_count == 1 && !stream.config.allow_msg_schedules;
+            let least = if is_certain { backlog } else { 0 };
+            let count = Count::between(least, unneeded_by_others(api, &stream, &consumer).await);
+            let which = "from the interest stream, which no other consumer needs";
+            impact.add_deletion("", count, stream.state.messages, which);
+        }
+        Some(_) => {}
+    }
+    Ok(impact)
+}
+
+async fn stream_of(api: &impl Api, consumer: &ConsumerInfo) -> Option<StreamInfo> {
+    let call = format!("STREAM.INFO.{}", consumer.stream_name);
+    let info = api.call(&call, &json!({})).await?;
+    parse(&info).ok().filter(|_| info["error"].is_null())
+}
+
+async fn unneeded_by_others(api: &impl Api, stream: &StreamInfo, consumer: &ConsumerInfo) -> u64 {
+    let mut others = queries::consumers(api, stream).await;
+    others.retain(|other| other.name != consumer.name);
+    interest::unneeded(stream, others)
+}

@@ -1,0 +1,207 @@
+//! Previews of editing, purging and deleting a stream. `info` is always the response to `STREAM.INFO`.
+
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::json::JsonError;
+use natterjack_jsapi::request::Purge;
+use natterjack_jsapi::stream::{Retention, StreamConfig, StreamInfo};
+use serde_json::Value;
+
+use crate::impact::{Count, Impact, plural, thousands};
+use crate::interest;
+use crate::queries::{self, Api, parse};
+
+/// The impact of updating the stream to the configuration `new`. Does not check whether the server would accept it.
+///
+/// # Errors
+/// If `info` or `new` has a value of the wrong type.
+pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, JsonError> {
+    let (stream, new): (StreamInfo, StreamConfig) = (parse(info)?, parse(new)?);
+    let (old, stored) = (&stream.config, stream.state.messages);
+    let mut impact = Impact::default();
+    if stored > 0 {
+        add_oldest(api, &stream, &new, &mut impact).await;
+        let count = beyond_subject_limit(api, &stream, &new).await;
+        let which = "beyond the new limit per subject";
+        impact.add_deletion("max_msgs_per_subject", count, stored, which);
+        if old.retention == Retention::Limits && new.retention == Retention::Interest {
+            add_interest(api, &stream, &mut impact).await;
+        }
+    }
+    let of = format!("its {}", plural(stored, "message"));
+    impact.add_replicas(old.num_replicas, new.num_replicas, &of);
+    add_irreversible(old, &new, &mut impact);
+    Ok(impact)
+}
+
+/// The new limit, if there is one and it is lower than before. Zero and less mean no limit.
+fn lowered(old: i64, new: i64) -> Option<u64> {
+    (new > 0 && (old <= 0 || new < old)).then_some(new.unsigned_abs())
+}
+
+/// Adds the limits that delete the oldest messages. Only the strictest of them matters.
+async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, impact: &mut Impact) {
+    let (old, state) = (&stream.config, &stream.state);
+    let mut limits = Vec::new();
+    if let Some(limit) = lowered(old.max_bytes, new.max_bytes).filter(|limit| *limit < state.bytes) {
+        let excess = u128::from(state.bytes - limit) * u128::from(state.messages);
+        let estimate = u64::try_from(excess.div_ceil(state.bytes.into())).unwrap_or(state.messages);
+        limits.push(("max_bytes", Count::About(estimate), "beyond the new size limit"));
+    }
+    if let Some(limit) = lowered(old.max_msgs, new.max_msgs) {
+        let count = Count::Exactly(state.messages.saturating_sub(limit));
+        limits.push(("max_msgs", count, "beyond the new message limit"));
+    }
+    // Sealing removes the age limit.
+    if lowered(old.max_age.0, new.max_age.0).is_some() && !new.sealed {
+        let count = if stream.ts.is_zero() {
+            Count::AtMost(state.messages)
+        } else {
+            queries::before_time(api, stream, GoTime(stream.ts.0.saturating_sub(new.max_age.0))).await
+        };
+        // A message with the TTL `never` outlives the age limit.
+        let count = if old.allow_msg_ttl {
+            Count::AtMost(count.number())
+        } else {
+            count
+        };
+        limits.push(("max_age", count, "older than the new maximum age"));
+    }
+    let is_estimate = limits
+        .iter()
+        .any(|(_, count, _)| matches!(count, Count::About(_)));
+    if let Some((setting, count, which)) = limits.into_iter().max_by_key(|(_, count, _)| count.number()) {
+        let count = if is_estimate {
+            Count::About(count.number())
+        } else {
+            count
+        };
+        impact.add_deletion(setting, count, state.messages, which);
+    }
+}
+
+async fn beyond_subject_limit(api: &impl Api, stream: &StreamInfo, new: &StreamConfig) -> Count {
+    let Some(limit) = lowered(stream.config.max_msgs_per_subject, new.max_msgs_per_subject) else {
+        return Count::Exactly(0);
+    };
+    // The fewest are deleted if the messages are spread evenly, and the most if one subject has all that it can.
+    let (messages, subjects) = (stream.state.messages, stream.state.num_subjects.max(1));
+    let bounds = Count::between(
+        messages.saturating_sub(subjects.saturating_mul(limit)),
+        messages.saturating_sub(subjects - 1).saturating_sub(limit),
+    );
+    if matches!(bounds, Count::Exactly(_)) {
+        return bounds;
+    }
+    queries::subjects(api, stream, ">")
+        .await
+        .map_or(bounds, |subjects| {
+            let excess = subjects.values().map(|count| count.saturating_sub(limit));
+            Count::Exactly(excess.fold(0, u64::saturating_add))
+        })
+}
+
+async fn add_interest(api: &impl Api, stream: &StreamInfo, impact: &mut Impact) {
+    let stored = stream.state.messages;
+    let most = interest::unneeded(stream, queries::consumers(api, stream).await);
+    // Schedules stay until they are due.
+    if stream.state.consumer_count == 0 && !stream.config.allow_msg_schedules {
+        let which = "at once, because an interest stream without consumers keeps none";
+        impact.add_deletion("retention", Count::Exactly(stored), stored, which);
+    } else {
+        impact.add_deletion(
+            "retention",
+            Count::AtMost(most),
+            stored,
+            "that no consumer still needs",
+        );
+    }
+}
+
+/// Adds the settings that a server refuses to change back.
+fn add_irreversible(old: &StreamConfig, new: &StreamConfig, impact: &mut Impact) {
+    let switches = [
+        (
+            "sealed",
+            !old.sealed && new.sealed,
+            "seals the stream for good: no message can be added or deleted",
+        ),
+        (
+            "deny_delete",
+            !old.deny_delete && new.deny_delete,
+            "forbids deleting single messages, which cannot be allowed again",
+        ),
+        (
+            "deny_purge",
+            !old.deny_purge && new.deny_purge,
+            "forbids purges, which cannot be allowed again",
+        ),
+        (
+            "allow_msg_ttl",
+            // Delete markers turn TTLs on.
+            !old.allow_msg_ttl && (new.allow_msg_ttl || new.subject_delete_marker_ttl.0 > 0),
+            "allows message TTLs, which cannot be turned off again",
+        ),
+        (
+            "allow_msg_schedules",
+            !old.allow_msg_schedules && new.allow_msg_schedules,
+            "allows message schedules, which cannot be turned off again",
+        ),
+        (
+            "mirror",
+            old.mirror.is_some() && new.mirror.is_none(),
+            "ends the mirroring, which cannot be started again",
+        ),
+    ];
+    for (setting, is_changed, text) in switches {
+        if is_changed {
+            impact.add(setting, text);
+        }
+    }
+}
+
+/// The impact of `STREAM.PURGE` with the body `request`. It is harmless if no message matches.
+///
+/// # Errors
+/// If `info` or `request` has a value of the wrong type.
+pub async fn purge(api: &impl Api, info: &Value, request: &Value) -> Result<Impact, JsonError> {
+    let (stream, request): (StreamInfo, Purge) = (parse(info)?, parse(request)?);
+    let stored = stream.state.messages;
+    let mut count = Count::Exactly(stored);
+    if !matches!(request.filter.as_str(), "" | ">") {
+        let subjects = queries::subjects(api, &stream, &request.filter).await;
+        let sum = subjects.map(|subjects| subjects.into_values().fold(0, u64::saturating_add));
+        count = sum.map_or(Count::AtMost(stored), Count::Exactly);
+    }
+    if request.seq > 0 {
+        let before = queries::before_sequence(api, &stream, request.seq).await;
+        count = match (count, before) {
+            // The two sets overlap at least where they do not fit side by side.
+            (Count::Exactly(a), Count::Exactly(b)) => {
+                Count::between(a.saturating_add(b).saturating_sub(stored), a.min(b))
+            }
+            (a, b) => Count::AtMost(a.number().min(b.number())),
+        };
+    }
+    count = match count {
+        Count::Exactly(number) => Count::Exactly(number.saturating_sub(request.keep)),
+        bound => Count::AtMost(bound.number().saturating_sub(request.keep)),
+    };
+    let mut impact = Impact::default();
+    impact.add_deletion("", count, stored, &format!("of {}", thousands(stored.into())));
+    Ok(impact)
+}
+
+/// The impact of deleting the stream. It is never harmless, since the configuration is lost.
+///
+/// # Errors
+/// If `info` has a value of the wrong type.
+pub fn delete(info: &Value) -> Result<Impact, JsonError> {
+    let state = parse::<StreamInfo>(info)?.state;
+    let mut impact = Impact {
+        deleted: Count::Exactly(state.messages),
+        effects: Vec::new(),
+    };
+    let consumers = plural(state.consumer_count, "consumer");
+    impact.add("", format!("deletes {} and {consumers}", impact.deleted));
+    Ok(impact)
+}

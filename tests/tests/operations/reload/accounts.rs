@@ -1,5 +1,5 @@
 //! Accounts' storage limits change while the server runs: limits go up and down, JetStream goes off and on again. Never
-//! compares with nats-server; `crates/server/docs/differences.md` tells where the two differ.
+//! compares with nats-server; `tests/conformance/corner-cases.md` tells where the two differ.
 
 use std::time::Duration;
 

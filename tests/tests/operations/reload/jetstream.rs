@@ -1,5 +1,5 @@
 //! JetStream of the whole server goes off and comes back while the server runs.
-//! Never compares with nats-server; `crates/server/docs/differences.md` tells where the two differ.
+//! Never compares with nats-server; `tests/conformance/corner-cases.md` tells where the two differ.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-"""Runs the set-ups of the manual as its pages show them, and checks the links of all Markdown files.
+"""Runs the set-ups of the manual as its pages show them, and checks their length and all links.
 
 manual/README.md has the conventions. Arguments select pages: `test_manual.py cluster.md README.md`.
 """
@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable
 
 import harness
-from manual import links, selftest, steps, terminal
+from manual import length, links, selftest, steps, terminal
 
 CHECKOUT = pathlib.Path(__file__).resolve().parents[3]
 DOCS = CHECKOUT / "crates/server/docs"
@@ -21,7 +21,7 @@ PAGES = [CHECKOUT / "README.md", CHECKOUT / "crates/cli/README.md", *sorted(DOCS
 
 # Pages mostly wait for their servers. The slowest start first.
 PAGES_AT_ONCE = 4
-SLOWEST = ("upgrading.md", "security.md", "moving.md", "leafnodes.md")
+SLOWEST = ("recovery.md", "upgrading.md", "importing.md", "backup.md")
 
 
 def run_page(page: pathlib.Path) -> None:
@@ -31,6 +31,11 @@ def run_page(page: pathlib.Path) -> None:
 def check_links() -> None:
     broken = links.broken(CHECKOUT)
     assert not broken, "\n".join(["broken links:", *broken])
+
+
+def check_length() -> None:
+    pages = length.too_long([CHECKOUT / "README.md", *sorted(DOCS.glob("*.md"))])
+    assert not pages, "\n".join([f"task pages have at most {length.MAX_WORDS} words; move details to a reference:", *pages])
 
 
 def passes(name: str, case: Callable[[], None]) -> bool:
@@ -45,7 +50,7 @@ def passes(name: str, case: Callable[[], None]) -> bool:
 
 
 def main(wanted: list[str]) -> None:
-    cases: dict[str, Callable[[], None]] = {"links": check_links}
+    cases: dict[str, Callable[[], None]] = {"links": check_links, "length": check_length}
     # The pages describe Natterjack, so they say nothing about a run against nats-server.
     if not harness.is_original():
         cases |= {str(page.relative_to(CHECKOUT)): functools.partial(run_page, page) for page in PAGES}

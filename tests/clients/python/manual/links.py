@@ -14,7 +14,7 @@ GENERATED = ("target", "node_modules")
 def pages(root: pathlib.Path) -> list[pathlib.Path]:
     found = []
     for folder, folders, files in os.walk(root):
-        folders[:] = [name for name in folders if name not in GENERATED and not name.startswith(".")]
+        folders[:] = [name for name in folders if name not in GENERATED and (name == ".github" or name[0] != ".")]
         found += [pathlib.Path(folder, name) for name in files if name.endswith(".md")]
     return sorted(found)
 

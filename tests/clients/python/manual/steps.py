@@ -8,6 +8,9 @@ from . import markdown
 
 FILE_NAME = re.compile(r"`([\w-]+\.\w+)`:$")
 ELLIPSIS = "…"
+STARTS_SERVER = re.compile(r"\b(natterjack|nats)-server .*&$")
+# What may follow the start of a server: a loop that waits, another server, or a shell definition.
+NEEDS_NO_SERVER = re.compile(r"until |export |\w+=\S*$|\w+\(\) |.* --retry |.*-server .*&$")
 
 
 class PageError(Exception):
@@ -26,6 +29,8 @@ class Command:
     place: str
     text: str
     shown: list[str]
+    # Whether it follows another command in a block that the reader sees, and so gets no second attempt.
+    is_pasted: bool = False
 
     def must_fail(self) -> bool:
         return re.search(r"\s# fails\b", self.text) is not None
@@ -58,6 +63,17 @@ def commands(text: str, name: str, first_line: int) -> list[Command]:
     return found
 
 
+def pasted(block: list[Command]) -> list[Step]:
+    """The commands of a block as they run when it is pasted whole. It must wait for a server that it starts."""
+    is_starting = False
+    for command in block:
+        if is_starting and not NEEDS_NO_SERVER.match(command.text):
+            raise PageError(f"{command.place}: wait for the server first: `until natterjack rtt; do sleep 1; done`")
+        is_waiting = command.text.startswith("until ") or " --retry " in command.text
+        is_starting = STARTS_SERVER.search(command.text) is not None or (is_starting and not is_waiting)
+    return [dataclasses.replace(command, is_pasted=at > 0) for at, command in enumerate(block)]
+
+
 def check_other_test(page: pathlib.Path, block: markdown.Part, test: pathlib.Path) -> None:
     """A test that a page names for a block must read that page, or contain the block's commands."""
     source = test.read_text(encoding="utf-8") if test.is_file() else ""
@@ -79,7 +95,7 @@ def of_block(page: pathlib.Path, block: markdown.Part, before: markdown.Part, ch
         found = commands(block.text, page.name, block.line + 1)
         if directive == "background":
             found[-1].text += " &"
-        return [*found]
+        return pasted(found)
     if before.kind == "prose" and (named := FILE_NAME.search(before.text)):
         return [File(place, named[1], block.text)]
     raise PageError(f"{place}: nothing runs this block")

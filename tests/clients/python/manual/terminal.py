@@ -104,7 +104,7 @@ class Terminal:
         return int(status) if status else None
 
     def expect(self, command: Command, ports: Ports, retry_seconds: float) -> None:
-        """Repeats a command until it works as shown: a reader types slowly enough for servers to start and elect."""
+        """Repeats a command until it works as shown: between blocks, a reader leaves servers time to start and elect."""
         shown = [ports.replace(line) for line in command.shown]
         offset = self.transcript.stat().st_size
         deadline = time.monotonic() + retry_seconds
@@ -136,7 +136,7 @@ def run(steps: list[Step], checkout: pathlib.Path, retry_seconds: float = RETRY_
             if isinstance(step, File):
                 (root / "home" / step.name).write_text(ports.replace(step.text), encoding="utf-8")
             elif isinstance(step, Command):
-                terminal.expect(step, ports, retry_seconds)
+                terminal.expect(step, ports, 0 if step.is_pasted else retry_seconds)
             else:
                 terminal.expect(Command(step.place, "kill $(jobs -p) 2>/dev/null; wait", []), ports, 0)
                 terminal = stack.enter_context(contextlib.closing(Terminal(root, variables)))

@@ -28,12 +28,18 @@ const FILES: &[(&str, &str)] = embed![
     "format.js",
     "icon.svg",
     "login.js",
-    "nkeys.js",
     "payload.js",
     "sentences.js",
     "table.js",
+    "lib/json.js",
+    "lib/nkeys.js",
+    "pages/consumer.js",
+    "pages/dead-letters.js",
+    "pages/editor.js",
+    "pages/fields.js",
     "pages/keys.js",
     "pages/lists.js",
+    "pages/live.js",
     "pages/messages.js",
     "pages/objects.js",
     "pages/overview.js",
@@ -66,7 +72,7 @@ mod tests {
     fn every_imported_module_is_embedded() {
         let mut imports = 0;
         for (name, text) in FILES {
-            let folder = if name.starts_with("pages/") { "pages/" } else { "" };
+            let folder = &name[..name.find('/').map_or(0, |at| at + 1)];
             let lines = text.lines().filter(|line| line.starts_with("import "));
             for target in lines.filter_map(|line| line.split('"').nth(1)) {
                 let path = match target.strip_prefix("../") {

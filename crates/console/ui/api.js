@@ -25,6 +25,9 @@ export const href = (page, params = {}) => `#/${page}${query(params)}`;
 /** @type {(stream: {site: string, account: string}, name: string, more?: Params) => string} */
 export const streamHref = ({ site, account }, name, more = {}) => href("stream", { account, name, site, ...more });
 
+/** @type {(consumer: {site: string, account: string, stream: string, name: string}) => string} */
+export const consumerHref = ({ site, account, stream, name }) => href("consumer", { account, stream, name, site });
+
 /** @type {(url: string, options?: RequestInit) => Promise<any>} */
 async function request(url, options = {}) {
   const response = await fetch(url, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);

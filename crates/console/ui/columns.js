@@ -1,6 +1,6 @@
 // The columns of the tables of servers, links, streams, consumers and clients.
 
-import { streamHref } from "./api.js";
+import { consumerHref, streamHref } from "./api.js";
 import { badge, h } from "./dom.js";
 import { UNKNOWN, age, ago, bytes, count, rate, sentence } from "./format.js";
 import { reasonTitle, stateOf } from "./sentences.js";
@@ -99,11 +99,11 @@ const live = (figure) => (consumer) => count(consumer.is_live ? figure(consumer)
 
 /** @type {Column<Consumer>[]} */
 export const CONSUMERS = [
-  { title: "Consumer", sort: "name", cell: (c) => [c.name, filterOf(c)] },
+  { title: "Consumer", sort: "name", cell: (c) => [h("a", { href: consumerHref(c) }, c.name), filterOf(c)] },
   { title: "Stream", sort: "stream", cell: (c) => [h("a", { href: streamHref(c, c.stream) }, c.stream), aside(c.account_label)] },
-  { title: "State", sort: "state", cell: explanation },
+  { title: "State", sort: "state", below: true, cell: explanation },
   { title: "Server", sort: "server", wide: true, cell: (c) => c.server || UNKNOWN },
-  { title: "Pending", sort: "pending", number: true, wide: true, cell: live((c) => c.num_pending) },
+  { title: "Pending", sort: "pending", number: true, cell: live((c) => c.num_pending) },
   { title: "Unacked", sort: "unacknowledged", number: true, wide: true, cell: live((c) => c.num_ack_pending) },
   { title: "Redelivered", sort: "redelivered", number: true, wide: true, cell: live((c) => c.num_redelivered) },
   { title: "Rate", sort: "rate", number: true, wide: true, cell: (c) => rate(c.rate) },

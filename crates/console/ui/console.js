@@ -1,10 +1,13 @@
 // The console's frame: navigation, the headline, and the poll that refreshes the current page.
 
 import { get, href, messageOf } from "./api.js";
-import { h, update } from "./dom.js";
+import { h, update, visible } from "./dom.js";
 import { clock, count } from "./format.js";
 import { access, hasLogins, logOut } from "./login.js";
+import { consumerPage } from "./pages/consumer.js";
+import { editPage } from "./pages/editor.js";
 import { bucketsPage, clientsPage, consumersPage, objectStoresPage, serversPage, streamsPage } from "./pages/lists.js";
+import { livePage } from "./pages/live.js";
 import { overviewPage } from "./pages/overview.js";
 import { streamPage } from "./pages/stream.js";
 import { headline } from "./sentences.js";
@@ -13,7 +16,7 @@ import { headline } from "./sentences.js";
 
 const POLL_INTERVAL_MS = 2000;
 
-/** @type {[string, string, (params: Record<string, string>) => View][]} Each name is also that of a total. */
+/** @type {[string, string, (params: Record<string, string>) => View][]} A section shows the total of its name, if there is one. */
 const SECTIONS = [
   ["", "Overview", overviewPage],
   ["servers", "Servers", serversPage],
@@ -22,6 +25,14 @@ const SECTIONS = [
   ["buckets", "Buckets", bucketsPage],
   ["objects", "Object stores", objectStoresPage],
   ["clients", "Clients", clientsPage],
+  ["live", "Live", livePage],
+];
+
+/** @type {[string, string, (params: Record<string, string>) => View][]} The pages below a section, each with that section. */
+const DETAILS = [
+  ["stream", "streams", streamPage],
+  ["consumer", "consumers", consumerPage],
+  ["edit", "streams", editPage],
 ];
 
 const byId = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -36,7 +47,7 @@ let current = "";
 function showNavigation() {
   update(byId("nav"), ...SECTIONS.map(([name, title]) =>
     h("a", { href: href(name), "aria-current": name === current && "page" }, title,
-      name && overview && h("span", { class: "aside" }, count(overview.totals[name])))));
+      overview && name in overview.totals && h("span", { class: "aside" }, count(overview.totals[name])))));
 }
 
 /** Shows the page that the address names. */
@@ -44,9 +55,10 @@ async function navigate() {
   const [, name = "", search = ""] = /^#\/([a-z]*)\??(.*)/.exec(location.hash) ?? [];
   const section = SECTIONS.find(([known]) => known === name) ?? SECTIONS[0];
   const params = Object.fromEntries(new URLSearchParams(search));
-  const parent = { keys: "buckets", objects: "objects" }[params.view] ?? "streams";
-  [current, page] = name === "stream" ? [parent, streamPage(params)] : [section[0], section[2](params)];
-  document.title = `${name === "stream" ? params.name : section[1]} – Natterjack`;
+  const detail = DETAILS.find(([known]) => known === name);
+  const parent = { keys: "buckets", bucket: "buckets", objects: "objects", consumer: "consumers" }[params.view ?? params.kind];
+  [current, page] = detail ? [parent ?? detail[1], detail[2](params)] : [section[0], section[2](params)];
+  document.title = visible(`${detail ? params.name ?? params.stream ?? "New" : section[1]} – Natterjack`);
   main.replaceChildren(page.element);
   byId("logout").hidden = !hasLogins();
   showNavigation();

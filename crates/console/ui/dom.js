@@ -3,6 +3,14 @@
 /** @typedef {import("./types.js").Child} Child */
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: any) => unknown)>} Attributes */
 
+/** Overrides, embeddings and isolates of the text direction. They would reorder the text that follows them. */
+const DIRECTION_CONTROLS = /[\u202a-\u202e\u2066-\u2069]/g;
+/** The attributes that people read. */
+const LABELS = ["title", "aria-label", "placeholder"];
+
+/** Replaces each direction control by its code. @param {string} text */
+export const visible = (text) => text.replace(DIRECTION_CONTROLS, (control) => `⟨U+${control.charCodeAt(0).toString(16).toUpperCase()}⟩`);
+
 /**
  * @template {Element} E
  * @param {E} element
@@ -12,6 +20,7 @@
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") Object.assign(element, { [name]: value });
+    else if (typeof value === "string" && LABELS.includes(name)) element.setAttribute(name, visible(value));
     else if (value !== false && value !== undefined) element.setAttribute(name, value === true ? "" : String(value));
   }
   element.append(...present(children));
@@ -19,7 +28,8 @@ function fill(element, attributes, children) {
 }
 
 /** @param {Child[]} children */
-const present = (children) => /** @type {(Node | string)[]} */ (children.filter(Boolean));
+const present = (children) =>
+  /** @type {(Node | string)[]} */ (children.filter(Boolean)).map((child) => (typeof child === "string" ? visible(child) : child));
 
 /**
  * @template {keyof HTMLElementTagNameMap} Tag
@@ -47,6 +57,10 @@ export const badge = (text, tone) => h("span", { class: `badge ${tone}` }, text)
 
 /** @type {(title: string, ...children: Child[]) => HTMLElement} */
 export const section = (title, ...children) => h("section", {}, h("h2", {}, title), ...children);
+
+/** A list of names with their values. Those without a value are left out. @param {[string, Child][]} pairs */
+export const facts = (pairs) =>
+  h("dl", { class: "card facts" }, ...pairs.filter(([, value]) => value).flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 
 /** @type {(onsubmit: () => unknown, attributes: Attributes, ...children: Child[]) => HTMLFormElement} */
 export const form = (onsubmit, attributes, ...children) =>

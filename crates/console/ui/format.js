@@ -45,8 +45,14 @@ export const age = (time) => (time && Date.parse(time) > 0 ? duration(clock.now 
 /** @param {string | null | undefined} time */
 export const ago = (time) => (age(time) === UNKNOWN ? UNKNOWN : `${age(time)} ago`);
 
-/** @param {string} time */
-export const localTime = (time) => new Date(time).toLocaleString();
+/** The time in the browser's zone, such as "2025-01-31 13:00:00.250 UTC+01:00". @param {string} time */
+export function localTime(time) {
+  const date = new Date(time);
+  if (Number.isNaN(date.getTime())) return UNKNOWN;
+  const offsetMs = -date.getTimezoneOffset() * 60_000;
+  const zone = offsetMs ? (offsetMs > 0 ? "+" : "-") + new Date(Math.abs(offsetMs)).toISOString().slice(11, 16) : "";
+  return new Date(date.getTime() + offsetMs).toISOString().replace("T", " ").replace("Z", ` UTC${zone}`);
+}
 
 /** @param {string} text */
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,14 +1,13 @@
 // Logins, and the requests that need one. Credentials stay in this module's memory, one login per account, and are sent
 // only in request bodies.
 
-import { Failure, messageOf, post } from "./api.js";
-import { ask } from "./dialogs.js";
+import { Failure, post } from "./api.js";
+import { alertBox, ask } from "./dialogs.js";
 import { button, field, form, h, input } from "./dom.js";
-import { sentence } from "./format.js";
-import { readCredentials } from "./nkeys.js";
+import { readCredentials } from "./lib/nkeys.js";
 
-/** @typedef {import("./types.js").Stream} Stream */
-/** @typedef {{fields: Record<string, string | undefined>, signer?: import("./nkeys.js").Signer}} Login */
+/** @typedef {import("./types.js").Target} Target */
+/** @typedef {{fields: Record<string, string | undefined>, signer?: import("./lib/nkeys.js").Signer, label?: string}} Login */
 
 const CREDENTIALS_BYTES_MAX = 64 * 1024;
 const SHADOWED = "This stream has no JetStream domain, and another one has the same name. Open the console of a server that stores it.";
@@ -20,6 +19,18 @@ const logins = new Map();
 export const access = { available: false, actions: false, reason: "", domain: "", onchange: () => {} };
 
 export const hasLogins = () => logins.size > 0;
+
+/** The account of the latest login, for pages that belong to no stream. Its name is empty before a login. @returns {Target} */
+export function currentAccount() {
+  const [account = "", login] = [...logins].at(-1) ?? [];
+  return { account, account_label: login?.label ?? "", domain: access.domain, name: "" };
+}
+
+/** Why a request to the stream would only time out; empty if it is up. @param {Target} stream */
+export const outage = ({ state = "" }) => ({
+  offline: "The stream is offline: all its replicas are on servers that are offline. Start one of them.",
+  no_leader: "The stream has no leader. It cannot be read or changed until a majority of its replicas is online.",
+})[state] ?? "";
 
 export function logOut() {
   logins.clear();
@@ -33,14 +44,14 @@ async function send({ fields, signer }, body) {
   return post("messages", { ...body, ...fields, nonce, sig: await signer.sign(nonce) });
 }
 
-/** Runs an operation on `stream` as the user of its account. @type {(stream: Stream, op: string, params?: object) => Promise<any>} */
+/** Runs an operation on `stream` as the user of its account. @type {(stream: Target, op: string, params?: object) => Promise<any>} */
 export function call({ account, domain, name }, op, params = {}) {
   const login = logins.get(account);
   if (!login) return Promise.reject(new Failure(401, "Log in first."));
   return send(login, { ...params, op, account, stream: name, domain: domain === access.domain ? "" : domain });
 }
 
-/** The fields of a login, and a function that checks and keeps it. @param {Stream} stream */
+/** The fields of a login, and a function that checks and keeps it. @param {Target} stream */
 function loginFields({ account, account_label }) {
   const [user, secret] = [input({ placeholder: "none with a token" }), input({ type: "password" })];
   const [file, pasted, inbox] = [input({ type: "file" }), input({ type: "password" }), input({ placeholder: "_INBOX" })];
@@ -55,11 +66,12 @@ function loginFields({ account, account_label }) {
       login.signer = signer;
     }
     login.fields.inbox_prefix = inbox.value.trim();
-    await send(login, { op: "login", account });
-    logins.set(account, login);
+    const joined = await send(login, { op: "login", account });
+    logins.set(joined.account, { ...login, label: joined.account_label });
   }
   const content = [
-    h("p", {}, "Log in as a user of the account ", h("strong", {}, account_label), ". The console can do only what this user may do."),
+    h("p", {}, "Log in as a user of the account ", account ? h("strong", {}, account_label) : "that you want to work in",
+      ". The console can do only what this user may do."),
     field("User", user), field("Password or token", secret),
     h("details", {}, h("summary", {}, "Credentials file, nkey or JWT"),
       h("div", { class: "stack" }, field("Credentials or seed file", file), field("Or paste a seed or a JWT", pasted), field("Inbox prefix", inbox))),
@@ -69,31 +81,37 @@ function loginFields({ account, account_label }) {
 
 /**
  * Returns the result of `content` if the user is logged in, or else a login form, or the reason why there is none.
- * @type {(stream: Stream, content: () => HTMLElement) => HTMLElement}
+ * @type {(stream: Target, content: () => HTMLElement) => HTMLElement}
  */
 export function afterLogin(stream, content) {
   if (!access.available) return h("p", { class: "empty" }, access.reason);
   if (stream.is_shadowed) return h("p", { class: "empty" }, SHADOWED);
   if (logins.has(stream.account)) return content();
   const { content: fields, logIn } = loginFields(stream);
-  const error = h("p", { class: "error", role: "alert" });
+  const error = alertBox();
   const submit = () => {
-    error.textContent = "";
-    logIn().then(access.onchange, (failure) => (error.textContent = sentence(messageOf(failure))));
+    error.clear();
+    logIn().then(access.onchange, error.show);
   };
-  return form(submit, { class: "card stack login", "aria-label": "Log in" }, ...fields, error,
+  return form(submit, { class: "card stack login", "aria-label": "Log in" }, ...fields, error.element,
     h("button", { type: "submit", class: "primary" }, "Log in"));
 }
 
+/** @param {Target} stream */
+const isChangeable = (stream) => access.actions && !stream.is_shadowed && !outage(stream);
+
+/** A link to the editor, if the server allows actions. @type {(stream: Target, label: string, address: string) => import("./types.js").Child} */
+export const editLink = (stream, label, address) => isChangeable(stream) && h("a", { class: "button", href: address }, label);
+
 /**
  * A button for an action, if the server allows actions. It asks for a login if needed, and always for a confirmation.
- * @param {Stream} stream
+ * @param {Target} stream
  * @param {string} label
- * @param {() => Parameters<typeof ask>[0]} dialog
+ * @param {() => import("./dialogs.js").Question} dialog
  * @param {() => unknown} [ondone]
  */
 export function action(stream, label, dialog, ondone) {
-  return access.actions && !stream.is_shadowed && button(label, async () => {
+  return isChangeable(stream) && button(label, async () => {
     const isNew = !logins.has(stream.account);
     if (isNew) {
       const { content, logIn } = loginFields(stream);

@@ -1,7 +1,8 @@
 // Decodes, displays and saves the contents of messages.
 
-import { h } from "./dom.js";
+import { field, h, input } from "./dom.js";
 import { bytes, exact, localTime } from "./format.js";
+import { formatted } from "./lib/json.js";
 
 /** @typedef {import("./types.js").Message} Message */
 
@@ -43,11 +44,29 @@ export const headersOf = (message) => new TextDecoder().decode(fromBase64(messag
 export function messageItem(message, ...controls) {
   const [headers, cut] = [headersOf(message), isCut(message)];
   const facts = `${localTime(message.time)} · ${bytes(message.size)}${cut ? ", shortened here" : ""}`;
+  const reply = message.reply && `reply to ${message.reply}`;
   return h("li", { "data-key": message.seq },
     h("div", { class: "bar" }, h("span", { class: "seq" }, `#${exact(message.seq)}`), h("strong", {}, message.subject),
       h("span", { class: "muted grow" }, facts), ...controls),
+    reply && h("pre", { class: "muted" }, reply),
     headers && h("pre", { class: "muted" }, headers),
-    message.data && h("pre", { tabindex: 0 }, readable(message.data, cut)));
+    message.data && h("pre", { tabindex: 0 }, formatted(readable(message.data, cut))));
+}
+
+/**
+ * The fields of a message to publish, and a function that reads them.
+ * @param {import("./dom.js").Attributes} subjectAttributes
+ */
+export function messageFields(subjectAttributes) {
+  const subject = input({ required: true, ...subjectAttributes });
+  const [headers, payload] = [h("textarea", { rows: 2, placeholder: "Name: value" }), h("textarea", { rows: 6 })];
+  function message() {
+    const lines = headers.value.split("\n").filter((line) => line.trim());
+    if (!lines.every((line) => line.includes(":"))) throw new Error("Write each header as Name: value.");
+    const pairs = lines.map((line) => [line.slice(0, line.indexOf(":")).trim(), line.slice(line.indexOf(":") + 1).trim()]);
+    return { subject: subject.value.trim(), headers: pairs, payload: payload.value };
+  }
+  return { content: [field("Subject", subject), field("Headers", headers), field("Payload", payload)], message };
 }
 
 /** Saves data as a file. Its type keeps the browser from displaying it. @type {(name: string, parts: BlobPart[]) => void} */

@@ -15,6 +15,7 @@ import { stateOf } from "./sentences.js";
  * @property {string} [sort] The server's name of the column.
  * @property {boolean} [number] Aligned right, and sorted largest first.
  * @property {boolean} [wide] Hidden in narrow windows.
+ * @property {boolean} [below] Gets a line of its own in narrow windows.
  */
 
 const PAGE_ROWS = 25;
@@ -26,7 +27,8 @@ const TYPING_PAUSE_MS = 150;
  * @param {R[]} rows
  */
 export function grid({ caption, columns, key, sort = "", onsort }, rows) {
-  const classes = (/** @type {Column<R>} */ column) => [column.number && "number", column.wide && "wide"].filter(Boolean).join(" ");
+  const classes = (/** @type {Column<R>} */ column) =>
+    [column.number && "number", column.wide && "wide", column.below && "below"].filter(Boolean).join(" ");
   const head = (/** @type {Column<R>} */ column) => {
     const name = column.sort;
     if (!name || !onsort) return h("th", { scope: "col", class: classes(column) }, column.title);
@@ -74,6 +76,7 @@ export function searchBox(label, value, onsearch) {
  * @param {string} options.endpoint
  * @param {string} options.noun What the rows are, in the plural.
  * @param {HTMLElement} options.heading
+ * @param {Child} [options.control] Follows the search and the filter.
  * @param {Column<R>[]} options.columns
  * @param {(row: R) => string} options.key
  * @param {string[]} [options.states] The states to filter by.
@@ -81,7 +84,7 @@ export function searchBox(label, value, onsearch) {
  * @param {Record<string, string>} [options.params] The user's search, filters, order and page.
  * @param {(params: Record<string, string>) => void} [options.onchange]
  */
-export function table({ endpoint, noun, heading, columns, key, states = [], fixed = {}, params = {}, onchange }) {
+export function table({ endpoint, noun, heading, control, columns, key, states = [], fixed = {}, params = {}, onchange }) {
   const content = h("div");
   const csv = h("a", { class: "button", download: `${endpoint}.csv` }, "CSV");
   let latest = 0;
@@ -114,6 +117,6 @@ export function table({ endpoint, noun, heading, columns, key, states = [], fixe
   const filter = h("select", { "aria-label": `State of ${noun}`, onchange: () => change({ state: filter.value }) },
     h("option", { value: "" }, "any state"), ...states.map(option));
   const search = searchBox(`Search ${noun}`, params.q ?? "", (q) => change({ q }));
-  const element = h("section", {}, h("div", { class: "bar" }, heading, search, states.length > 0 && filter, csv), content);
+  const element = h("section", {}, h("div", { class: "bar" }, heading, search, states.length > 0 && filter, csv, control), content);
   return { element, refresh };
 }

@@ -89,6 +89,8 @@
  * @property {number} num_pending
  * @property {number} num_ack_pending
  * @property {number} num_redelivered
+ * @property {number} given_up
+ * @property {number} dead_letters
  */
 
 /**
@@ -111,7 +113,27 @@
  * @property {{text: string} | null} slow
  */
 
-/** @typedef {{seq: number, subject: string, time: string, size: number, hdrs: string, data: string}} Message Bytes are in base64. */
+/**
+ * @typedef {Pick<Stream, "account" | "account_label" | "domain" | "name" | "is_shadowed"> & {state?: string}} Target
+ * Where a request with a login goes: a stream, or without a name only an account.
+ */
+
+/**
+ * @typedef {object} ConsumerInfo The JetStream API's description of a consumer, with the state of its settings.
+ * @property {string} name
+ * @property {string} created
+ * @property {{deliver_subject?: string, pause_until?: string}} config
+ * @property {{stream_seq: number, last_active?: string}} delivered
+ * @property {{stream_seq: number, last_active?: string}} ack_floor
+ * @property {number} num_waiting
+ * @property {boolean} [push_bound]
+ * @property {boolean} [paused]
+ * @property {{keys_locked: number, waiting: number, first_waiting_seq?: number, blocked?: number, blocked_keys?: {seq: number, key: string}[]}} [ordering]
+ * @property {{waiting: number, stored: number, redriven?: number, last_error?: string}} [dead_letters]
+ * @property {{waiting: number}} [delayed]
+ */
+
+/** @typedef {{seq: number, subject: string, reply?: string, time: string, size: number, hdrs: string, data: string}} Message Bytes are in base64. */
 /** @typedef {{name: string, subject: string, revisions: number, message?: Message | null, error?: string}} Entry A key or an object. */
 
 /**

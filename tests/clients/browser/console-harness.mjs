@@ -60,7 +60,7 @@ export async function open(server, hash = "") {
   const page = Object.assign(await context.newPage(), { complaints: [] });
   const origin = new URL(server.ports.monitoring[0]).origin;
   page.on("pageerror", (error) => page.complaints.push(String(error)));
-  page.on("console", (line) => line.type() === "error" && !/status of 40[0134]/.test(line.text()) && page.complaints.push(line.text()));
+  page.on("console", (line) => line.type() === "error" && !/status of 40[01349]/.test(line.text()) && page.complaints.push(line.text()));
   page.on("request", (request) => {
     const isLeak = request.url().includes(CLERK.password) || /SU[A-Z2-7]{56}/.test(request.postData() ?? "");
     if (isLeak || new URL(request.url()).origin !== origin) page.complaints.push(request.url());
@@ -106,13 +106,16 @@ export const row = (page, name) => page.getByRole("row", { name }).waitFor();
 /** @type {(server: Server, path: string) => Promise<any>} */
 export const api = async (server, path) => (await fetch(new URL(`ui/api/${path}`, server.ports.monitoring[0]))).json();
 
-/** @type {(server: Server, body: object, type?: string) => Promise<[number, any]>} */
-export async function post(server, body, type = "application/json") {
-  const url = new URL("ui/messages", server.ports.monitoring[0]);
+/** @type {(server: Server, body: object, type?: string, path?: string) => Promise<[number, any]>} */
+export async function post(server, body, type = "application/json", path = "ui/messages") {
+  const url = new URL(path, server.ports.monitoring[0]);
   const answer = await fetch(url, { method: "POST", headers: { "Content-Type": type }, body: JSON.stringify(body) });
   assert.equal(answer.headers.get("access-control-allow-origin"), null);
   return [answer.status, await answer.json()];
 }
+
+/** Polls a subject that is followed. @type {(server: Server, body: object) => Promise<[number, any]>} */
+export const poll = (server, body) => post(server, body, undefined, "ui/feed");
 
 /** @type {(page: Page, user: string, secret: string) => Promise<void>} */
 export async function logIn(page, user, secret) {
@@ -136,6 +139,13 @@ export async function fill(nc, more = {}) {
   for (let n = 1; n <= 45; n += 1) await js.publish(n % 15 ? "orders.eu" : "orders.us", JSON.stringify({ order: n, note: n === 45 ? MARKUP : "boots" }));
   const billing = await js.consumers.get("ORDERS", "billing");
   for await (const m of await billing.fetch({ max_messages: 45 })) await m.ackAck();
+}
+
+/** Signs a NATS JWT. @type {(issuer: ReturnType<typeof nkeys.createUser>, subject: string, name: string, nats: object, more?: object) => string} */
+export function jwt(issuer, subject, name, nats, more = {}) {
+  const claims = { iat: 1, jti: name, iss: issuer.getPublicKey(), sub: subject, name, nats: { ...nats, version: 2 }, ...more };
+  const signed = [{ typ: "JWT", alg: "ed25519-nkey" }, claims].map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+  return `${signed}.${Buffer.from(issuer.sign(Buffer.from(signed))).toString("base64url")}`;
 }
 
 /** @type {(count: number) => Promise<number[]>} */

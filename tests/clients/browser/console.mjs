@@ -11,7 +11,7 @@ import { connect, credsAuthenticator, nkeys } from "@nats-io/transport-node";
 import { Server, eventually, run } from "./harness.mjs";
 import {
   ACCOUNTS, API_OPTIONS, CLERK, CONFIG, CONSOLE, KEY_USER, MARKUP, WAIT_MS,
-  api, close, downloaded, fill, follow, freePorts, inspect, logIn, open, picture, post, press, row,
+  api, close, downloaded, fill, follow, freePorts, inspect, jwt, logIn, open, picture, poll, post, press, row,
 } from "./console-harness.mjs";
 
 /** @typedef {import("./console-harness.mjs").Connection} Connection */
@@ -105,6 +105,12 @@ async function tourOfCluster([n1, , n3, , berlin]) {
     await picture(page, "servers-dark");
 
     await follow(page, "Streams");
+    await follow(page, "AUDIT");
+    await follow(page, "Messages");
+    await page.getByText("The stream is offline: all its replicas").waitFor();
+    assert.equal(await page.getByRole("form").count(), 0, "no login is offered for requests that would time out");
+
+    await follow(page, "Streams");
     await follow(page, "ORDERS");
     await row(page, /^n3 offline/);
     await row(page, /^shipping stalled: no client is pulling.*No client asks for messages\. Start the application/);
@@ -124,13 +130,6 @@ async function tourOfCluster([n1, , n3, , berlin]) {
   } finally {
     await Promise.all([nc.close(), till.close()]);
   }
-}
-
-/** Signs a NATS JWT. @type {(issuer: ReturnType<typeof nkeys.createUser>, subject: string, name: string, nats: object) => string} */
-function jwt(issuer, subject, name, nats) {
-  const claims = { iat: 1, jti: name, iss: issuer.getPublicKey(), sub: subject, name, nats: { ...nats, version: 2 } };
-  const signed = [{ typ: "JWT", alg: "ed25519-nkey" }, claims].map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
-  return `${signed}.${Buffer.from(issuer.sign(Buffer.from(signed))).toString("base64url")}`;
 }
 
 /** The cluster's case mostly waits for elections and polls, so it runs beside the others. It resolves to its error, if any. */
@@ -197,6 +196,7 @@ const cases = {
     await refusal('Permissions Violation for Publish to "$JS.API.STREAM.MSG.GET.ORDERS".');
     assert.equal(await messages.count(), 0);
     await press(page, "Purge");
+    await page.getByText("This deletes 45 messages of 45.").waitFor();
     await press(page, "Delete the messages");
     await refusal('Permissions Violation for Publish to "$JS.API.STREAM.PURGE.ORDERS".');
     await page.keyboard.press("Escape");
@@ -287,6 +287,12 @@ const cases = {
       await press(page, "Log in");
       await page.getByText(MARKUP).waitFor();
       await close(page);
+
+      const exp = Math.ceil(Date.now() / 1000) + 5;
+      const expiring = jwt(account, user.getPublicKey(), "temp", { type: "user", bearer_token: true, ...unlimited }, { exp });
+      const [, { feed }] = await post(server, { jwt: expiring, account: account.getPublicKey(), op: "follow", subject: "orders.>" });
+      const ended = await eventually("the end of the login", async () => (await poll(server, { feed }))[1].ended, WAIT_MS);
+      assert.match(ended, /Authentication Expired/);
       assert.equal((await post(server, { jwt: token, account: account.getPublicKey(), stream: "ORDERS" }))[0], 401, "no signature");
     } finally {
       await server.remove();

@@ -1,5 +1,6 @@
-//! The requests that change something: a publish, and a few calls of the JetStream API.
+//! The requests that change something at once: a publish, and single calls of the JetStream API.
 
+use natterjack_jsapi::extensions::redrive::UNBLOCK;
 use serde_json::{Value, json};
 
 use super::connection::succeeded;
@@ -7,21 +8,39 @@ use super::request::Operation;
 use super::{Connection, Request, Socket};
 use crate::Failure;
 
+fn header_block(request: &Request) -> String {
+    let lines = request
+        .headers
+        .iter()
+        .map(|(name, value)| [name, ": ", value, "\r\n"].concat());
+    match &*lines.collect::<String>() {
+        "" => String::new(),
+        lines => format!("NATS/1.0\r\n{lines}\r\n"),
+    }
+}
+
+/// Publishes a message, whether or not a stream stores it.
+pub(super) async fn send(
+    connection: &mut Connection<impl Socket>,
+    request: &Request,
+) -> Result<Value, Failure> {
+    connection
+        .publish(&request.subject, &header_block(request), &request.payload)
+        .await?;
+    Ok(json!({}))
+}
+
 /// Publishes a message, and returns the acknowledgement of the stream that stored it.
 pub(super) async fn publish(
     connection: &mut Connection<impl Socket>,
     request: &Request,
 ) -> Result<Value, Failure> {
-    let lines = request
-        .headers
-        .iter()
-        .map(|(name, value)| [name, ": ", value, "\r\n"].concat());
-    let headers = match &*lines.collect::<String>() {
-        "" => String::new(),
-        lines => format!("NATS/1.0\r\n{lines}\r\n"),
-    };
     let response = connection
-        .request(&request.publish_subject(), &headers, &request.payload)
+        .request(
+            &request.publish_subject(),
+            &header_block(request),
+            &request.payload,
+        )
         .await?;
     if response.status().is_some() {
         return Err(Failure::new(
@@ -42,27 +61,30 @@ pub(super) async fn administer(
     connection: &mut Connection<impl Socket>,
     request: &Request,
 ) -> Result<Value, Failure> {
-    let of_consumer = |call: &str| format!("{}.{}", request.api(call), request.consumer);
+    let stream = request.target();
+    let at_sequence = json!({"seq": request.from});
     let (subject, body) = match request.op {
-        Operation::DeleteMessage => (
-            request.api("STREAM.MSG.DELETE"),
-            Some(json!({"seq": request.from})),
-        ),
+        Operation::DeleteMessage => (stream.api("STREAM.MSG.DELETE"), Some(at_sequence)),
         Operation::Purge => {
             let filtered = (!request.subject.is_empty()).then(|| json!({"filter": request.subject}));
-            (request.api("STREAM.PURGE"), filtered)
+            (stream.api("STREAM.PURGE"), filtered)
         }
-        Operation::StepDown => (request.api("STREAM.LEADER.STEPDOWN"), None),
+        Operation::DeleteStream => (stream.api("STREAM.DELETE"), None),
+        Operation::StepDown => (stream.api("STREAM.LEADER.STEPDOWN"), None),
         // Without a time, the consumer resumes.
         Operation::PauseConsumer => {
             let until = (!request.time.is_empty()).then(|| json!({"pause_until": request.time}));
-            (of_consumer("CONSUMER.PAUSE"), until)
+            (request.consumer_api("CONSUMER.PAUSE"), until)
         }
-        Operation::DeleteConsumer => (of_consumer("CONSUMER.DELETE"), None),
-        Operation::Login | Operation::Messages | Operation::Latest | Operation::Publish => {
-            return Err(Failure::new(400, "This is no call of the JetStream API."));
-        }
+        // Without a sequence, it goes back to its ack floor.
+        Operation::ResetConsumer => (
+            request.consumer_api("CONSUMER.RESET"),
+            (request.from > 0).then_some(at_sequence),
+        ),
+        Operation::DeleteConsumer => (request.consumer_api("CONSUMER.DELETE"), None),
+        Operation::Skip => (request.consumer_api(UNBLOCK), Some(at_sequence)),
+        Operation::SkipAll => (request.consumer_api(UNBLOCK), Some(json!({"all": true}))),
+        _ => return Err(Failure::new(400, "This is no call of the JetStream API.")),
     };
-    let body = body.map(|body| body.to_string()).unwrap_or_default();
-    succeeded(connection.request(&subject, "", &body).await?.json()?)
+    connection.call(&subject, &body.unwrap_or_default()).await
 }

@@ -1,4 +1,4 @@
-//! A minimal NATS client with one request at a time.
+//! A minimal NATS client with one request at a time, or one subscription.
 
 use std::fmt::Display;
 
@@ -17,17 +17,25 @@ pub struct Connection<S> {
     inbox: String,
     /// Requests sent so far. Each has its own reply subject, so that a second response is not taken for the next.
     requests: u64,
-    /// Whether the user may not use STREAM.MSG.GET, so that direct gets are used.
-    pub(super) uses_direct_get: bool,
+    /// Pings that the server has not answered.
+    pings: u64,
+    pub(super) max_payload: usize,
 }
 
-pub(super) struct Response {
+/// A message from the server.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    pub(super) subject: String,
+    pub(super) reply: String,
     /// The header block; empty if there is none.
     pub(super) headers: Vec<u8>,
+    /// The payload, or its beginning.
     pub(super) payload: Vec<u8>,
+    /// The length of the whole payload.
+    pub(super) size: usize,
 }
 
-impl Response {
+impl Delivery {
     /// The code of a status message, such as 503.
     pub(super) fn status(&self) -> Option<&[u8]> {
         self.headers.strip_prefix(b"NATS/1.0 ")?.get(..3)
@@ -55,8 +63,22 @@ pub(super) fn succeeded(body: Value) -> Result<Value, Failure> {
     Err(Failure::new(status, text))
 }
 
-fn broken(error: impl Display) -> Failure {
+pub(super) fn broken(error: impl Display) -> Failure {
     Failure::new(502, format!("The connection failed: {error}."))
+}
+
+/// The subject, the reply subject, and the lengths of the headers and the payload in a `MSG` or `HMSG` line.
+fn parse_delivery(line: &str) -> Option<(&str, &str, usize, usize)> {
+    let words: Vec<&str> = line.split(' ').filter(|word| !word.is_empty()).collect();
+    let (subject, reply, headers, total) = match words[..] {
+        ["MSG", subject, _, total] => (subject, "", "0", total),
+        ["MSG", subject, _, reply, total] => (subject, reply, "0", total),
+        ["HMSG", subject, _, headers, total] => (subject, "", headers, total),
+        ["HMSG", subject, _, reply, headers, total] => (subject, reply, headers, total),
+        _ => return None,
+    };
+    let (headers, total): (usize, usize) = (headers.parse().ok()?, total.parse().ok()?);
+    (total <= RESPONSE_BYTES_MAX).then_some((subject, reply, headers, total.checked_sub(headers)?))
 }
 
 impl<S: Socket> Connection<S> {
@@ -68,28 +90,44 @@ impl<S: Socket> Connection<S> {
         let mut socket = BufReader::new(socket);
         let mut line = String::new();
         socket.read_line(&mut line).await.map_err(broken)?;
-        let info: Value = serde_json::from_str(line.trim_start_matches("INFO")).map_err(broken)?;
-        let connection = Self {
+        let mut connection = Self {
             socket,
             inbox: String::new(),
             requests: 0,
-            uses_direct_get: false,
+            pings: 0,
+            max_payload: 0,
         };
+        let info = connection.read_info(&line)?;
         Ok((connection, info["nonce"].as_str().unwrap_or_default().to_owned()))
     }
 
-    /// Logs in, and subscribes to an inbox that ends in `unique`.
+    fn read_info(&mut self, line: &str) -> Result<Value, Failure> {
+        let info: Value = serde_json::from_str(line.trim_start_matches("INFO")).map_err(broken)?;
+        let max_payload = info["max_payload"].as_u64().and_then(|max| max.try_into().ok());
+        self.max_payload = max_payload.unwrap_or(self.max_payload);
+        Ok(info)
+    }
+
+    /// Logs in. Requests will use an inbox that ends in `unique`.
     ///
     /// # Errors
-    /// The login or the subscription is refused.
+    /// The login is refused.
     pub async fn log_in(&mut self, request: &Request, unique: u128) -> Result<(), Failure> {
         self.inbox = format!("{}.{unique:x}", request.inbox_prefix());
-        for line in [
-            format!("CONNECT {}", request.connect()),
-            format!("SUB {}.* 1", self.inbox),
-        ] {
-            self.send(format!("{line}\r\nPING\r\n").as_bytes()).await?;
-            while self.read_line().await? != "PONG" {}
+        self.confirm(&format!("CONNECT {}\r\n", request.connect())).await
+    }
+
+    pub(super) async fn subscribe(&mut self, filter: &str) -> Result<(), Failure> {
+        // Without a PING, since messages may arrive before its PONG. The caller sees a refusal when it reads.
+        self.send(format!("SUB {filter} 1\r\n").as_bytes()).await
+    }
+
+    /// Sends `commands`, and waits until the server has accepted them.
+    async fn confirm(&mut self, commands: &str) -> Result<(), Failure> {
+        self.pings += 1;
+        self.send(format!("{commands}PING\r\n").as_bytes()).await?;
+        while self.pings > 0 {
+            self.read_line().await?;
         }
         Ok(())
     }
@@ -104,23 +142,63 @@ impl<S: Socket> Connection<S> {
         Err(refusal(line.trim_end()).unwrap_or_else(|| broken(error)))
     }
 
-    /// Reads the next line other than PING and INFO. An `-ERR` becomes an error.
-    async fn read_line(&mut self) -> Result<String, Failure> {
-        loop {
-            let mut line = String::new();
-            if self.socket.read_line(&mut line).await.map_err(broken)? == 0 {
-                return Err(Failure::new(502, "The connection was closed."));
-            }
-            let line = line.trim_end();
-            if let Some(failure) = refusal(line) {
-                return Err(failure);
-            }
-            match line {
-                "PING" => self.send(b"PONG\r\n").await?,
-                _ if line.starts_with("INFO ") => {}
-                _ => return Ok(line.to_owned()),
-            }
+    /// Reads one line, and returns it unless it is PING, PONG or INFO. An `-ERR` becomes an error.
+    async fn read_line(&mut self) -> Result<Option<String>, Failure> {
+        let mut bytes = Vec::new();
+        if self.socket.read_until(b'\n', &mut bytes).await.map_err(broken)? == 0 {
+            return Err(Failure::new(502, "The connection was closed."));
         }
+        // Subjects need not be UTF-8.
+        let line = String::from_utf8_lossy(bytes.trim_ascii_end()).into_owned();
+        match &*line {
+            "PING" => self.send(b"PONG\r\n").await?,
+            "PONG" => self.pings = self.pings.saturating_sub(1),
+            _ if line.starts_with("INFO ") => drop(self.read_info(&line)?),
+            _ => return refusal(&line).map_or(Ok(Some(line)), Err),
+        }
+        Ok(None)
+    }
+
+    /// Reads `len` bytes, and returns the first `kept`.
+    async fn read_bytes(&mut self, len: usize, kept: usize) -> Result<Vec<u8>, Failure> {
+        let mut bytes = vec![0; len.min(kept)];
+        self.socket.read_exact(&mut bytes).await.map_err(broken)?;
+        let mut left = len - bytes.len();
+        while left > 0 {
+            let skipped = self.socket.fill_buf().await.map_err(broken)?.len().min(left);
+            if skipped == 0 {
+                return Err(broken("a message is incomplete"));
+            }
+            self.socket.consume(skipped);
+            left -= skipped;
+        }
+        Ok(bytes)
+    }
+
+    /// Waits for the next message, and keeps at most `kept` bytes each of its headers and its payload.
+    pub(super) async fn receive(&mut self, kept: usize) -> Result<Delivery, Failure> {
+        let line = loop {
+            if let Some(line) = self.read_line().await? {
+                break line;
+            }
+        };
+        let (subject, reply, headers_len, size) =
+            parse_delivery(&line).ok_or_else(|| broken("a message is malformed or too large"))?;
+        let headers = self.read_bytes(headers_len, kept).await?;
+        let payload = self.read_bytes(size, kept).await?;
+        self.read_bytes("\r\n".len(), 0).await?;
+        Ok(Delivery {
+            subject: subject.to_owned(),
+            reply: reply.to_owned(),
+            headers,
+            payload,
+            size,
+        })
+    }
+
+    /// Publishes a message without a reply subject. `headers` is a header block, or empty.
+    pub(super) async fn publish(&mut self, subject: &str, headers: &str, body: &str) -> Result<(), Failure> {
+        self.confirm(&publication(subject, headers, body)).await
     }
 
     /// Sends a request and waits for its response. `headers` is a header block, or empty.
@@ -129,32 +207,39 @@ impl<S: Socket> Connection<S> {
         subject: &str,
         headers: &str,
         body: &str,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Delivery, Failure> {
+        if self.requests == 0 {
+            self.confirm(&format!("SUB {}.* 1\r\n", self.inbox)).await?;
+        }
         self.requests += 1;
-        let (reply, size) = (
-            format!("{}.{}", self.inbox, self.requests),
-            headers.len() + body.len(),
-        );
-        let line = match headers.len() {
-            0 => format!("PUB {subject} {reply} {size}"),
-            len => format!("HPUB {subject} {reply} {len} {size}"),
-        };
-        self.send(format!("{line}\r\n{headers}{body}\r\n").as_bytes())
-            .await?;
+        let reply = format!("{}.{}", self.inbox, self.requests);
+        let request = publication(&format!("{subject} {reply}"), headers, body);
+        self.send(request.as_bytes()).await?;
         loop {
-            let line = self.read_line().await?;
-            let mut sizes = line.rsplit(' ').map(|word| word.parse::<usize>().ok());
-            let size = sizes.next().flatten().filter(|size| *size <= RESPONSE_BYTES_MAX);
-            let size = size.ok_or_else(|| broken("the response is too large"))?;
-            let headers_len = sizes.next().flatten().filter(|_| line.starts_with("HMSG"));
-            let mut headers = vec![0; size + 2];
-            self.socket.read_exact(&mut headers).await.map_err(broken)?;
-            headers.truncate(size);
-            let payload = headers.split_off(headers_len.unwrap_or(0).min(size));
-            if line.split(' ').nth(1) == Some(&reply) {
-                return Ok(Response { headers, payload });
+            let response = self.receive(RESPONSE_BYTES_MAX).await?;
+            if response.subject == reply {
+                return Ok(response);
             }
         }
+    }
+
+    /// Calls the JetStream API, and returns its response unless that is an error. A null `body` is sent as none.
+    pub(super) async fn call(&mut self, subject: &str, body: &Value) -> Result<Value, Failure> {
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        succeeded(self.request(subject, "", &body).await?.json()?)
+    }
+}
+
+/// A `PUB` or `HPUB` with its payload. `subjects` is the subject, and the reply subject if there is one.
+fn publication(subjects: &str, headers: &str, body: &str) -> String {
+    let size = headers.len() + body.len();
+    match headers.len() {
+        0 => format!("PUB {subjects} {size}\r\n{body}\r\n"),
+        len => format!("HPUB {subjects} {len} {size}\r\n{headers}{body}\r\n"),
     }
 }
 

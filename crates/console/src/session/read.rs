@@ -4,30 +4,37 @@ use data_encoding::{BASE64, BASE64URL};
 use natterjack_jsapi::errors;
 use serde_json::{Value, json};
 
-use super::connection::{Response, succeeded};
-use super::request::is_word;
+use super::connection::{Delivery, succeeded};
+use super::request::{Target, is_literal};
 use super::{Connection, Request, Socket};
 use crate::Failure;
 
 /// Most messages per response.
-const MESSAGES_MAX: usize = 20;
+pub(super) const MESSAGES_MAX: usize = 20;
 /// Most bytes shown of a payload, unless it is wanted whole.
-const PREVIEW_BYTES: usize = 6 * 1024;
-/// Most messages that one request searches.
-const SCAN_MAX: usize = 1000;
+pub(super) const PREVIEW_BYTES: usize = 6 * 1024;
+/// Gets after which a request returns what it has.
+const GETS_MAX: usize = 1000;
 /// Bytes read after which a request returns what it has.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-struct Message {
-    seq: u64,
+pub(super) struct Message {
+    pub(super) seq: u64,
     subject: String,
-    time: String,
-    headers: Vec<u8>,
-    payload: Vec<u8>,
+    pub(super) time: String,
+    pub(super) headers: Vec<u8>,
+    pub(super) payload: Vec<u8>,
+}
+
+/// The last value of the header `name`. A server appends its headers to those of the message.
+fn header(block: &[u8], name: &str) -> Option<String> {
+    let mut lines = block.rsplit(|byte| *byte == b'\n');
+    let value = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
+    Some(String::from_utf8_lossy(value.trim_ascii()).into_owned())
 }
 
 impl Message {
-    fn from_api(response: &Response) -> Result<Option<Self>, Failure> {
+    fn from_api(response: &Delivery) -> Result<Option<Self>, Failure> {
         let body = response.json()?;
         if body["error"]["err_code"] == errors::NO_MESSAGE_FOUND.err_code {
             return Ok(None);
@@ -44,20 +51,19 @@ impl Message {
         }))
     }
 
-    fn from_direct(response: Response) -> Self {
-        let headers = String::from_utf8_lossy(&response.headers).into_owned();
-        // The server appends its headers to those of the message.
-        let header = |name: &str| {
-            let value = headers.lines().rev().find_map(|line| line.strip_prefix(name));
-            value.unwrap_or_default().trim().to_owned()
-        };
+    fn from_direct(response: Delivery) -> Self {
+        let header = |name| header(&response.headers, name).unwrap_or_default();
         Self {
-            seq: header("Nats-Sequence:").parse().unwrap_or(0),
-            subject: header("Nats-Subject:"),
-            time: header("Nats-Time-Stamp:"),
+            seq: header("Nats-Sequence").parse().unwrap_or(0),
+            subject: header("Nats-Subject"),
+            time: header("Nats-Time-Stamp"),
             headers: response.headers,
             payload: response.payload,
         }
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<String> {
+        header(&self.headers, name)
     }
 
     /// Whether the subject, a header or the payload contains `lowercase`, ignoring case.
@@ -67,7 +73,7 @@ impl Message {
         lowercase.is_empty() || parts.into_iter().any(has_text)
     }
 
-    fn to_json(&self, is_whole: bool) -> Value {
+    pub(super) fn to_json(&self, is_whole: bool) -> Value {
         let size = self.payload.len();
         let shown = if is_whole { size } else { size.min(PREVIEW_BYTES) };
         json!({
@@ -77,68 +83,131 @@ impl Message {
     }
 }
 
-/// Gets one message. Users of buckets are often allowed direct gets only, so those are tried after a refusal.
-async fn get(
-    connection: &mut Connection<impl Socket>,
-    request: &Request,
-    query: &Value,
-) -> Result<Option<Message>, Failure> {
-    let mut refused = None;
-    if !connection.uses_direct_get {
-        match connection
-            .request(&request.api("STREAM.MSG.GET"), "", &query.to_string())
-            .await
-        {
-            Ok(response) => return Message::from_api(&response),
-            Err(failure) if failure.status == 403 => refused = Some(failure),
-            Err(failure) => return Err(failure),
-        }
-    }
-    let direct = request.api("DIRECT.GET");
-    // Clients put the subject of a key into the API subject, so that permissions can name single keys.
-    let response = match query["last_by_subj"].as_str().filter(|subject| is_word(subject)) {
-        Some(subject) => connection.request(&format!("{direct}.{subject}"), "", "").await,
-        None => connection.request(&direct, "", &query.to_string()).await,
-    };
-    let found = response.and_then(|response| match response.status() {
-        None => Ok(Some(Message::from_direct(response))),
-        Some(b"404") => Ok(None),
-        Some(_) => Err(Failure::new(404, "No server responds for this stream.")),
-    });
-    connection.uses_direct_get |= found.is_ok();
-    found.map_err(|failure| refused.unwrap_or(failure))
+fn or_all(filter: &str) -> &str {
+    if filter.is_empty() { ">" } else { filter }
 }
 
-/// A page of messages from a sequence or a time. `next` is the sequence to continue at, unless the end was reached.
+/// Gets messages of one stream, and counts the effort. An empty filter matches all subjects.
+pub(super) struct Reader<'a, S> {
+    connection: &'a mut Connection<S>,
+    stream: Target,
+    gets: usize,
+    bytes: usize,
+    /// Whether the user may not use STREAM.MSG.GET.
+    uses_direct_get: bool,
+}
+
+impl<'a, S: Socket> Reader<'a, S> {
+    pub(super) const fn new(connection: &'a mut Connection<S>, stream: Target) -> Self {
+        Self {
+            connection,
+            stream,
+            gets: 0,
+            bytes: 0,
+            uses_direct_get: false,
+        }
+    }
+
+    /// Whether the request may read on.
+    pub(super) const fn has_budget(&self) -> bool {
+        self.gets < GETS_MAX && self.bytes < READ_BYTES_MAX
+    }
+
+    async fn request(&mut self, subject: &str, body: &str) -> Result<Delivery, Failure> {
+        let response = self.connection.request(subject, "", body).await?;
+        self.gets += 1;
+        self.bytes += response.headers.len() + response.size;
+        Ok(response)
+    }
+
+    /// Gets one message. Users of buckets are often allowed direct gets only, so those are tried after a refusal.
+    async fn get(&mut self, query: &Value) -> Result<Option<Message>, Failure> {
+        let mut refused = None;
+        if !self.uses_direct_get {
+            let subject = self.stream.api("STREAM.MSG.GET");
+            match self.request(&subject, &query.to_string()).await {
+                Ok(response) => return Message::from_api(&response),
+                Err(failure) if failure.status == 403 => refused = Some(failure),
+                Err(failure) => return Err(failure),
+            }
+        }
+        let direct = self.stream.api("DIRECT.GET");
+        // Clients put the subject of a key into the API subject, so that permissions can name single keys.
+        let response = match query["last_by_subj"]
+            .as_str()
+            .filter(|subject| is_literal(subject))
+        {
+            Some(subject) => self.request(&format!("{direct}.{subject}"), "").await,
+            None => self.request(&direct, &query.to_string()).await,
+        };
+        let found = response.and_then(|response| match response.status() {
+            None => Ok(Some(Message::from_direct(response))),
+            Some(b"404") => Ok(None),
+            Some(_) => Err(Failure::new(404, "No server responds for this stream.")),
+        });
+        self.uses_direct_get |= found.is_ok();
+        found.map_err(|failure| refused.unwrap_or(failure))
+    }
+
+    /// The first message at or after `seq`.
+    pub(super) async fn first_from(&mut self, filter: &str, seq: u64) -> Result<Option<Message>, Failure> {
+        self.get(&json!({"seq": seq, "next_by_subj": or_all(filter)}))
+            .await
+    }
+
+    async fn last(&mut self, filter: &str) -> Result<Option<Message>, Failure> {
+        self.get(&json!({"last_by_subj": or_all(filter)})).await
+    }
+
+    /// The last message at or before `seq`. The API reads forwards only, so this takes growing steps back until it finds
+    /// a message, and then bisects the gap after it.
+    async fn last_until(&mut self, filter: &str, seq: u64) -> Result<Option<Message>, Failure> {
+        // The wanted message is `best`, or one with a sequence in `low..=high`.
+        let (mut best, mut low, mut high, mut step) = (None, 1, seq, 0u64);
+        while low <= high {
+            let from = match best {
+                None => high.saturating_sub(step).max(low),
+                Some(_) => low + (high - low) / 2,
+            };
+            let found = self.first_from(filter, from).await?;
+            match found.filter(|message| (from..=high).contains(&message.seq)) {
+                Some(message) if message.seq == high => return Ok(Some(message)),
+                Some(message) => (low, best) = (message.seq + 1, Some(message)),
+                None => (high, step) = (from - 1, step.saturating_mul(2).saturating_add(1)),
+            }
+        }
+        Ok(best)
+    }
+}
+
+/// A page of messages from a sequence or a time, in the order of reading. Backwards, sequence 0 stands for the end.
+/// `next` is the sequence to continue at, unless nothing is left in that direction.
 pub(super) async fn messages(
     connection: &mut Connection<impl Socket>,
     request: &Request,
 ) -> Result<Value, Failure> {
-    let filter = if request.subject.is_empty() {
-        ">"
-    } else {
-        &request.subject
-    };
+    let (filter, wanted) = (or_all(&request.subject), request.contains.to_lowercase());
     let limit = request.limit.unwrap_or(MESSAGES_MAX).clamp(1, MESSAGES_MAX);
-    let wanted = request.contains.to_lowercase();
-    let mut next = Some(request.from.max(1));
-    let (mut messages, mut scanned, mut bytes) = (Vec::new(), 0, 0);
-    while messages.len() < limit && scanned < SCAN_MAX && bytes < READ_BYTES_MAX {
-        let query = if scanned == 0 && !request.time.is_empty() {
-            json!({"start_time": request.time, "next_by_subj": filter})
-        } else {
-            json!({"seq": next, "next_by_subj": filter})
+    let mut reader = Reader::new(connection, request.target());
+    let (mut messages, mut scanned, mut next) = (Vec::new(), 0, Some(request.from));
+    while let Some(from) = next.filter(|_| messages.len() < limit && reader.has_budget()) {
+        let found = match (request.backwards, from) {
+            (true, 0) => reader.last(filter).await?,
+            (true, _) => reader.last_until(filter, from).await?,
+            (false, _) if scanned == 0 && !request.time.is_empty() => {
+                let query = json!({"start_time": request.time, "next_by_subj": filter});
+                reader.get(&query).await?
+            }
+            (false, _) => reader.first_from(filter, from.max(1)).await?,
         };
-        let Some(message) = get(connection, request, &query).await? else {
-            next = None;
-            break;
-        };
-        next = Some(message.seq.saturating_add(1));
-        scanned += 1;
-        bytes += message.headers.len() + message.payload.len();
-        if message.contains(&wanted) {
-            messages.push(message.to_json(request.whole));
-        }
+        let step = if request.backwards { -1 } else { 1 };
+        next = found
+            .as_ref()
+            .and_then(|message| message.seq.checked_add_signed(step));
+        next = next.filter(|seq| *seq > 0);
+        scanned += usize::from(found.is_some());
+        let matching = found.filter(|message| message.contains(&wanted));
+        messages.extend(matching.map(|message| message.to_json(request.whole)));
     }
     Ok(json!({"messages": messages, "next": next, "scanned": scanned}))
 }
@@ -158,18 +227,10 @@ pub(super) async fn latest(
     connection: &mut Connection<impl Socket>,
     request: &Request,
 ) -> Result<Value, Failure> {
-    let filter = if request.subject.is_empty() {
-        ">"
-    } else {
-        &request.subject
-    };
-    let query = json!({"subjects_filter": filter}).to_string();
-    let info = succeeded(
-        connection
-            .request(&request.api("STREAM.INFO"), "", &query)
-            .await?
-            .json()?,
-    )?;
+    let query = json!({"subjects_filter": or_all(&request.subject)});
+    let info = connection
+        .call(&request.target().api("STREAM.INFO"), &query)
+        .await?;
     let subjects = info["state"]["subjects"].as_object();
     let is_cut = info["total"].as_u64().unwrap_or(0) > subjects.map_or(0, |all| all.len() as u64);
     let wanted = request.contains.to_lowercase();
@@ -180,10 +241,10 @@ pub(super) async fn latest(
         .filter(|(name, ..)| name.to_lowercase().contains(&wanted))
         .collect();
     names.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    let mut rows = Vec::new();
+    let (mut reader, mut rows) = (Reader::new(connection, request.target()), Vec::new());
     for (name, subject, count) in names.iter().skip(request.offset).take(MESSAGES_MAX) {
         let mut row = json!({"name": name, "subject": subject, "revisions": count});
-        match get(connection, request, &json!({"last_by_subj": subject})).await {
+        match reader.last(subject).await {
             Ok(found) => row["message"] = found.map(|message| message.to_json(false)).into(),
             Err(failure) if failure.status == 403 => row["error"] = failure.text.into(),
             Err(failure) => return Err(failure),

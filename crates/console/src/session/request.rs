@@ -1,7 +1,5 @@
 //! The body of a request that needs a login. Its texts end up in protocol lines, so they are validated here.
 
-use std::collections::BTreeMap;
-
 use natterjack_jsapi::GoTime;
 use natterjack_subject::{is_valid_literal, is_valid_subject};
 use serde::Deserialize;
@@ -9,9 +7,11 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 
+const NAME_RULE: &str = "needs a name without spaces, dots, wildcards and slashes.";
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Operation {
+pub enum Operation {
     /// Only checks the login.
     Login,
     /// A page of messages in stream order.
@@ -19,12 +19,57 @@ pub(super) enum Operation {
     Messages,
     /// A page of subjects, each with its last message: the keys of a bucket, or the objects of a store.
     Latest,
+    /// Subscribes to a subject.
+    Follow,
+    Consumer,
+    DeadLetters,
+    /// The whole configuration of the stream, or of the consumer if one is named. So for the next three.
+    Config,
+    /// What a new configuration would change and delete.
+    Preview,
+    Create,
+    Update,
+    /// How many messages a purge would delete.
+    PreviewPurge,
+    /// What deleting the consumer, or else the stream, would delete.
+    PreviewDelete,
+    /// Publishes without waiting for a stream.
+    Send,
     Publish,
     DeleteMessage,
     Purge,
+    DeleteStream,
     StepDown,
     PauseConsumer,
+    ResetConsumer,
     DeleteConsumer,
+    Redrive,
+    /// Unblocks the key of one dead letter.
+    Skip,
+    SkipAll,
+}
+
+/// A stream, as the JetStream API addresses it. Both names can be part of a protocol line.
+#[derive(Debug, Clone)]
+pub(super) struct Target {
+    /// Empty for the domain of this server.
+    pub(super) domain: String,
+    pub(super) stream: String,
+}
+
+impl Target {
+    /// The subject of an API call that names no stream.
+    pub(super) fn account_api(&self, call: &str) -> String {
+        match &*self.domain {
+            "" => format!("$JS.API.{call}"),
+            domain => format!("$JS.{domain}.API.{call}"),
+        }
+    }
+
+    /// The subject of an API call for the stream.
+    pub(super) fn api(&self, call: &str) -> String {
+        format!("{}.{}", self.account_api(call), self.stream)
+    }
 }
 
 /// Has no `Debug`, so that credentials cannot reach a log.
@@ -44,15 +89,21 @@ pub struct Request {
     /// A custom inbox prefix, for users who may not subscribe to `_INBOX.>`.
     inbox_prefix: String,
 
-    pub(super) op: Operation,
-    /// The account that the stream belongs to.
+    pub op: Operation,
+    /// The account that the user must belong to. A login may leave it open.
     pub account: String,
     /// The JetStream domain, if it is not that of this server.
     domain: String,
     pub(super) stream: String,
     pub(super) consumer: String,
-    /// The first sequence to read, or the one to delete.
+    /// The first sequence to read, or the one to delete, skip or reset to.
     pub(super) from: u64,
+    /// Whether messages are read from newer to older.
+    pub(super) backwards: bool,
+    /// The last dead letter to read, by its own sequence.
+    pub(super) until: Option<u64>,
+    /// Selects dead letters by the sequence of their original.
+    pub(super) original: Option<u64>,
     /// The start time when reading messages; the end of the pause when pausing a consumer.
     pub(super) time: String,
     /// A filter for reading; the subject for publishing.
@@ -65,20 +116,32 @@ pub struct Request {
     pub(super) limit: Option<usize>,
     /// Whether payloads are returned whole, for a download.
     pub(super) whole: bool,
-    pub(super) headers: BTreeMap<String, String>,
+    pub(super) headers: Vec<(String, String)>,
     pub(super) payload: String,
+    /// A configuration in JSON. It is text, since a browser would round large numbers.
+    pub(super) config: String,
+    /// Identifies the configuration that the preview of an update was made for.
+    pub(super) version: String,
 }
 
 /// Whether `text` can be part of a protocol line.
-pub(super) fn is_word(text: &str) -> bool {
+fn is_word(text: &str) -> bool {
     !text.chars().any(|c| c.is_whitespace() || c.is_control())
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_literal(text: &str) -> bool {
+    is_word(text) && is_valid_literal(text.as_bytes())
+}
+
+pub(super) fn is_filter(text: &str) -> bool {
+    is_word(text) && is_valid_subject(text.as_bytes())
+}
+
+pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && is_word(text) && !text.contains(['.', '*', '>', '/', '\\'])
 }
 
-fn require(holds: bool, text: &str) -> Result<(), Failure> {
+pub(super) fn require(holds: bool, text: &str) -> Result<(), Failure> {
     if holds {
         Ok(())
     } else {
@@ -111,10 +174,14 @@ impl Request {
     }
 
     fn validate(&self) -> Result<(), Failure> {
-        let is_literal = |text: &str| is_word(text) && is_valid_literal(text.as_bytes());
+        let needs_stream = !matches!(self.op, Operation::Login | Operation::Follow | Operation::Send);
         require(
-            self.op == Operation::Login || is_name(&self.stream),
-            "There is no such stream.",
+            !needs_stream || is_name(&self.stream),
+            &format!("The stream {NAME_RULE}"),
+        )?;
+        require(
+            self.consumer.is_empty() || is_name(&self.consumer),
+            &format!("The consumer {NAME_RULE}"),
         )?;
         require(
             self.domain.is_empty() || is_name(&self.domain),
@@ -122,20 +189,28 @@ impl Request {
         )?;
         let has_inbox = self.inbox_prefix.is_empty() || is_literal(&self.inbox_prefix);
         require(has_inbox, "The inbox prefix must be a subject without wildcards.")?;
-        let is_filter = is_word(&self.subject) && is_valid_subject(self.subject.as_bytes());
-        require(self.subject.is_empty() || is_filter, "The subject is not valid.")?;
+        let is_optional = self.subject.is_empty() && self.op != Operation::Follow;
+        require(
+            is_optional || is_filter(&self.subject),
+            "The subject is not valid.",
+        )?;
         let has_time = self.time.is_empty() || GoTime::parse(&self.time).is_ok();
         require(has_time, "The time must look like 2025-01-31T12:00:00Z.")?;
         match self.op {
-            Operation::PauseConsumer | Operation::DeleteConsumer => {
-                require(is_name(&self.consumer), "There is no such consumer.")
-            }
-            Operation::Publish => {
+            Operation::Consumer
+            | Operation::DeadLetters
+            | Operation::PauseConsumer
+            | Operation::ResetConsumer
+            | Operation::DeleteConsumer
+            | Operation::Redrive
+            | Operation::Skip
+            | Operation::SkipAll => require(!self.consumer.is_empty(), "There is no such consumer."),
+            Operation::Publish | Operation::Send => {
                 require(
                     is_literal(&self.subject),
                     "Publish to a subject without wildcards.",
                 )?;
-                let is_header = |(name, value): (&String, &String)| {
+                let is_header = |(name, value): &(String, String)| {
                     let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic() && b != b':');
                     is_name && !value.contains(['\r', '\n'])
                 };
@@ -149,7 +224,16 @@ impl Request {
     pub const fn is_action(&self) -> bool {
         !matches!(
             self.op,
-            Operation::Login | Operation::Messages | Operation::Latest
+            Operation::Login
+                | Operation::Messages
+                | Operation::Latest
+                | Operation::Follow
+                | Operation::Consumer
+                | Operation::DeadLetters
+                | Operation::Config
+                | Operation::Preview
+                | Operation::PreviewPurge
+                | Operation::PreviewDelete
         )
     }
 
@@ -161,12 +245,16 @@ impl Request {
         }
     }
 
-    /// The subject of the JetStream API call `call` for the stream.
-    pub(super) fn api(&self, call: &str) -> String {
-        match &*self.domain {
-            "" => format!("$JS.API.{call}.{}", self.stream),
-            domain => format!("$JS.{domain}.API.{call}.{}", self.stream),
+    pub(super) fn target(&self) -> Target {
+        Target {
+            domain: self.domain.clone(),
+            stream: self.stream.clone(),
         }
+    }
+
+    /// The subject of an API call for the consumer.
+    pub(super) fn consumer_api(&self, call: &str) -> String {
+        format!("{}.{}", self.target().api(call), self.consumer)
     }
 
     /// The subject to publish to. A bucket in another domain is reached only through that domain's API prefix.
@@ -231,7 +319,13 @@ mod tests {
             json!({"op": "secret"}),
             json!({"op": "delete_consumer", "consumer": ""}),
             json!({"op": "publish", "subject": "a.*"}),
-            json!({"op": "publish", "subject": "a", "headers": {"A": "b\r\nC: d"}}),
+            json!({"op": "publish", "subject": "a", "headers": [["A", "b\r\nC: d"]]}),
+            json!({"op": "send", "subject": "a", "headers": [["A\r\nB", "c"]]}),
+            json!({"op": "send", "subject": "a reply"}),
+            json!({"op": "follow", "subject": "a queue"}),
+            json!({"op": "follow"}),
+            json!({"op": "update", "consumer": "c\r\nPUB"}),
+            json!({"op": "redrive"}),
         ] {
             assert_eq!(status(&bad), 400, "{bad}");
         }

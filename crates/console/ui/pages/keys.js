@@ -1,9 +1,9 @@
 // The keys of a bucket, with their values and history.
 
-import { messageOf } from "../api.js";
 import { bucketName } from "../columns.js";
+import { alertBox } from "../dialogs.js";
 import { badge, button, field, h, input, update } from "../dom.js";
-import { UNKNOWN, ago, bytes, exact, sentence } from "../format.js";
+import { UNKNOWN, ago, bytes, exact } from "../format.js";
 import { action, call } from "../login.js";
 import { headersOf, isCut, readable } from "../payload.js";
 import { grid, pager, searchBox } from "../table.js";
@@ -21,13 +21,13 @@ const VALUE_CHARS = 120;
  * @param {...import("../types.js").Child} controls
  */
 export function entryTable(stream, { noun, subject, columns }, ...controls) {
-  const [error, content] = [h("p", { class: "error", role: "alert" }), h("div")];
-  const fail = (/** @type {unknown} */ failure) => void (error.textContent = sentence(messageOf(failure)));
+  const [error, content] = [alertBox(), h("div")];
+  const fail = error.show;
   let [contains, offset, latest] = ["", 0, 0];
   async function show(at = offset) {
     const turn = ++latest;
     offset = at;
-    error.textContent = "";
+    error.clear();
     // Only so many subjects are listed at once. A pattern selects among all of them.
     const isPattern = stream.kind === "bucket" && /(^|\.)[*>](\.|$)/.test(contains);
     const filter = isPattern ? { subject: subject.slice(0, -1) + contains } : { subject, contains };
@@ -44,7 +44,7 @@ export function entryTable(stream, { noun, subject, columns }, ...controls) {
   });
   show();
   const bar = h("div", { class: "bar filters" }, search, button("Reload", () => show()), ...controls);
-  return { element: h("div", {}, bar, error, content), show, fail };
+  return { element: h("div", {}, bar, error.element, content), show, fail };
 }
 
 /** @param {Entry} entry */
@@ -56,12 +56,12 @@ function value({ message, error }) {
   return h("code", {}, text.length > VALUE_CHARS ? `${text.slice(0, VALUE_CHARS)} …` : text);
 }
 
-/** @param {Stream} stream */
-export function keyBrowser(stream) {
+/** @type {import("./stream.js").Browser} */
+export function keyBrowser(stream, latest) {
   const prefix = `$KV.${bucketName(stream)}.`;
   const history = h("section", { tabindex: -1 });
   function showHistory(/** @type {Entry} */ { name, subject }) {
-    const list = messageList(stream);
+    const list = messageList(latest);
     history.replaceChildren(h("h2", {}, `History of ${name}`), list.element);
     list.show({ subject }).then(() => history.focus());
   }
@@ -72,7 +72,7 @@ export function keyBrowser(stream) {
   };
   const remove = (/** @type {Entry} */ { name }) => ({
     title: `Delete ${name}`, confirm: "Delete the key", isDestructive: true,
-    content: [h("p", {}, "Earlier values stay, as far as the bucket keeps a history.")], run: () => write(name, { headers: { "KV-Operation": "DEL" } }),
+    content: [h("p", {}, "Earlier values stay, as far as the bucket keeps a history.")], run: () => write(name, { headers: [["KV-Operation", "DEL"]] }),
   });
   /** @returns {unknown} */
   const reload = () => keys.show();

@@ -2,8 +2,10 @@
 
 import { href } from "../api.js";
 import { CLIENTS, CONSUMERS, CONSUMER_STATES, LINKS, SERVERS, consumerKey, streamColumns } from "../columns.js";
-import { h } from "../dom.js";
+import { h, update } from "../dom.js";
+import { currentAccount, editLink } from "../login.js";
 import { table } from "../table.js";
+import { KINDS } from "./fields.js";
 import { topology } from "./topology.js";
 
 /** @typedef {(params: Record<string, string>) => import("../types.js").View} Page */
@@ -25,14 +27,23 @@ const asPage = (page, title, params) => ({
 });
 
 /** @type {(page: string, title: string, kind: import("../types.js").Stream["kind"]) => Page} */
-const streamsOf = (page, title, kind) => (params) => table({
-  ...asPage(page, title, params),
-  endpoint: "streams",
-  fixed: kind === "stream" ? {} : { kind },
-  columns: streamColumns(kind),
-  states: STREAM_STATES,
-  key: (s) => JSON.stringify([s.site, s.account, s.name]),
-});
+const streamsOf = (page, title, kind) => (params) => {
+  const control = h("span", { class: "controls" });
+  const list = table({
+    ...asPage(page, title, params),
+    endpoint: "streams",
+    control,
+    fixed: kind === "stream" ? {} : { kind },
+    columns: streamColumns(kind),
+    states: STREAM_STATES,
+    key: (s) => JSON.stringify([s.site, s.account, s.name]),
+  });
+  function refresh() {
+    update(control, editLink(currentAccount(), `New ${KINDS[kind].noun}`, href("edit", { kind })));
+    return list.refresh();
+  }
+  return { element: list.element, refresh };
+};
 
 export const streamsPage = streamsOf("streams", "Streams", "stream");
 export const bucketsPage = streamsOf("buckets", "Buckets", "bucket");

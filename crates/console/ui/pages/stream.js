@@ -1,18 +1,23 @@
 // The page of one stream: its figures, replicas and consumers, with tabs for its messages, keys or objects.
 
-import { get, messageOf, streamHref } from "../api.js";
+import { get, href, messageOf, streamHref } from "../api.js";
 import { chartTile, tile } from "../chart.js";
 import { CONSUMERS, CONSUMER_STATES, consumerKey, stateBadge } from "../columns.js";
-import { field, h, input, section, update } from "../dom.js";
+import { alertBox, deletion } from "../dialogs.js";
+import { facts, field, h, input, section, update } from "../dom.js";
 import { UNKNOWN, bytes, count, duration, exact, rate } from "../format.js";
-import { access, action, afterLogin, call } from "../login.js";
+import { formatted } from "../lib/json.js";
+import { access, action, afterLogin, call, editLink, outage } from "../login.js";
 import { grid, table } from "../table.js";
+import { deleteAction, pauseAction } from "./consumer.js";
+import { KINDS, summarize } from "./fields.js";
 import { keyBrowser } from "./keys.js";
+import { follower } from "./live.js";
 import { messageBrowser } from "./messages.js";
 import { objectBrowser } from "./objects.js";
 
 /** @typedef {import("../types.js").Stream} Stream */
-/** @typedef {import("../types.js").Consumer} Consumer */
+/** @typedef {(stream: Stream, latest: () => Stream, params: Record<string, string>) => HTMLElement} Browser A tab that needs a login. */
 
 /** @type {import("../table.js").Column<import("../types.js").Replica>[]} */
 const REPLICAS = [
@@ -30,52 +35,50 @@ function configuration({ config, stored, origins }) {
     config.max_bytes > 0 && bytes(config.max_bytes),
     config.max_age > 0 && duration(config.max_age / 1e6),
   ];
-  const facts = [
+  return facts([
     ["Description", config.description],
     ["Subjects", config.subjects.join(", ")],
     ["Storage", `${config.storage}, with ${config.retention} retention`],
     ["Limits", limits.filter(Boolean).join(", ") || "none"],
     ["Sequences", stored?.messages ? `${exact(stored.first_seq)} to ${exact(stored.last_seq)}` : UNKNOWN],
     ["Copies from", origins.map(({ name, lag, error }) => `${name} (${error?.description ?? `${count(lag)} behind`})`).join(", ")],
-  ];
-  return h("dl", { class: "card facts" }, ...facts.filter(([, text]) => text).flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
+  ]);
 }
+
+/** @type {Browser} */
+function wholeConfiguration(stream) {
+  const [error, content] = [alertBox(), h("div", { class: "split even" })];
+  const show = (/** @type {{config: string}} */ { config }) => update(content,
+    section("Settings", summarize(KINDS[stream.kind].fields, config)),
+    section("Whole configuration", h("pre", { tabindex: 0, class: "tall" }, formatted(config))));
+  call(stream, "config").then(show, error.show);
+  return h("div", {}, error.element, content);
+}
+
+/** @type {(stream: Stream, kind: string) => string} */
+const editorHref = ({ site, account, name }, kind) => href("edit", { site, account, stream: name, kind });
 
 /** @param {Stream} stream */
 function streamActions(stream) {
   const purge = () => {
     const subject = input({ placeholder: "all subjects" });
-    return {
-      title: `Purge ${stream.name}`, confirm: "Delete the messages", isDestructive: true,
-      content: [h("p", {}, "This deletes the stream's messages for good, also those that consumers have not received."), field("Only this subject", subject)],
-      run: () => call(stream, "purge", { subject: subject.value.trim() }),
-    };
+    const send = (/** @type {string} */ op) => () => call(stream, op, { subject: subject.value.trim() });
+    return deletion({
+      title: `Purge ${stream.name}`, confirm: "Delete the messages", fields: [field("Only this subject", subject)],
+      preview: send("preview_purge"), run: send("purge"),
+    });
   };
+  const remove = () => deletion({
+    title: `Delete ${stream.name}`, confirm: `Delete the ${KINDS[stream.kind].noun}`,
+    preview: () => call(stream, "preview_delete"), run: () => call(stream, "delete_stream").then(() => (location.hash = href("streams"))),
+  });
   const stepDown = () => ({
     title: `Elect another leader of ${stream.name}`, confirm: "Step down",
     content: [h("p", {}, `${stream.leader} hands the stream over. Publishers wait for a moment.`)],
     run: () => call(stream, "step_down"),
   });
-  return [stream.replicas.length > 1 && action(stream, "Step down", stepDown), action(stream, "Purge", purge)];
-}
-
-/** @type {(stream: Stream, consumer: Consumer) => HTMLElement} */
-function consumerActions(stream, { name, paused }) {
-  const pause = () => {
-    const minutes = input({ type: "number", min: 1, max: 5_000_000, value: 60, required: true });
-    const until = () => new Date(Date.now() + minutes.valueAsNumber * 60_000).toISOString();
-    const verb = paused ? "Resume" : "Pause";
-    return {
-      title: `${verb} ${name}`, confirm: verb, content: [!paused && field("Minutes", minutes)],
-      run: () => call(stream, "pause_consumer", { consumer: name, time: paused ? "" : until() }),
-    };
-  };
-  const remove = () => ({
-    title: `Delete ${name}`, confirm: "Delete the consumer", isDestructive: true,
-    content: [h("p", {}, "Its position is lost. With interest retention, so are the messages that only it still needs.")],
-    run: () => call(stream, "delete_consumer", { consumer: name }),
-  });
-  return h("span", { class: "actions" }, action(stream, paused ? "Resume" : "Pause", pause), action(stream, "Delete", remove));
+  return h("span", { class: "controls" }, editLink(stream, "Edit", editorHref(stream, stream.kind)),
+    stream.replicas.length > 1 && action(stream, "Step down", stepDown), action(stream, "Purge", purge), action(stream, "Delete", remove));
 }
 
 /** @typedef {{element: HTMLElement, show?: (stream: Stream, history: import("../types.js").History) => unknown}} Tab */
@@ -84,14 +87,20 @@ function consumerActions(stream, { name, paused }) {
 function summary(stream, search) {
   const [tiles, details] = [h("div", { class: "tiles" }), h("div", { class: "split even" })];
   const columns = CONSUMERS.filter((column) => column.sort !== "stream");
-  if (access.actions) columns.push({ title: "Actions", number: true, wide: true, cell: (consumer) => consumerActions(stream, consumer) });
+  const actions = (/** @type {import("../types.js").Consumer} */ consumer) =>
+    h("span", { class: "actions" }, pauseAction(current, consumer), deleteAction(current, consumer));
+  if (access.actions) columns.push({ title: "Actions", number: true, wide: true, cell: actions });
+  const control = h("span", { class: "controls" });
+  let current = stream;
   const consumers = table({
-    endpoint: "consumers", noun: "consumers", heading: h("h2", {}, "Consumers"), columns, key: consumerKey, states: CONSUMER_STATES,
+    endpoint: "consumers", noun: "consumers", heading: h("h2", {}, "Consumers"), control, columns, key: consumerKey, states: CONSUMER_STATES,
     fixed: { stream: stream.name, account: stream.account, site: stream.site }, params: { q: search },
   });
   return {
     element: h("div", {}, tiles, details, consumers.element),
     show(latest, history) {
+      current = latest;
+      update(control, editLink(latest, "New consumer", editorHref(latest, "consumer")));
       const size = latest.stored ? bytes(latest.stored.bytes) : "no replica has reported";
       update(tiles, tile("Messages", count(latest.stored?.messages), h("p", { class: "small muted" }, size)),
         chartTile("Write rate", history, 0, rate), chartTile("Delivery rate", history, 1, rate), chartTile("Consumer backlog", history, 2, count));
@@ -102,15 +111,18 @@ function summary(stream, search) {
   };
 }
 
-/** @type {[string, string, Stream["kind"] | "", (stream: Stream, latest: () => Stream) => HTMLElement][]} */
+/** @type {[string, string, Stream["kind"] | "", Browser][]} */
 const BROWSERS = [
   ["keys", "Keys", "bucket", keyBrowser],
   ["objects", "Objects", "objects", objectBrowser],
   ["messages", "Messages", "", messageBrowser],
+  ["live", "Live", "", (stream) => follower(stream, stream.config.subjects[0] ?? "")],
+  ["config", "Configuration", "", wholeConfiguration],
 ];
 
 /** @type {(params: Record<string, string>) => import("../types.js").View} */
-export function streamPage({ site, account, name, view, q = "" }) {
+export function streamPage(params) {
+  const { site, account, name, view, q = "" } = params;
   const [head, body] = [h("div"), h("div", { class: "tab" })];
   /** @type {Tab | undefined} */
   let tab;
@@ -126,12 +138,16 @@ export function streamPage({ site, account, name, view, q = "" }) {
     const browser = browsers.find(([id]) => id === view);
     const link = (/** @type {string} */ id, /** @type {string} */ title) =>
       h("a", { href: streamHref(stream, name, { view: id }), "aria-current": id === (browser?.[0] ?? "") && "page" }, title);
+    const down = browser && outage(stream);
     update(head,
       h("div", { class: "bar title" }, h("h1", {}, name), stateBadge(stream.state),
-        h("span", { class: "muted grow" }, `account ${stream.account_label}${stream.domain && ` · domain ${stream.domain}`}`), ...streamActions(stream)),
-      h("nav", { class: "tabs", "aria-label": "Views of the stream" }, link("", "Summary"), ...browsers.map(([id, title]) => link(id, title))));
+        h("span", { class: "muted grow" }, `account ${stream.account_label}${stream.domain && ` · domain ${stream.domain}`}`), streamActions(stream)),
+      h("nav", { class: "tabs", "aria-label": "Views of the stream" }, link("", "Summary"), ...browsers.map(([id, title]) => link(id, title))),
+      down && h("p", { class: "empty bad outage" }, down));
+    body.hidden = Boolean(down);
+    if (down) return;
     if (!tab) {
-      tab = browser ? { element: afterLogin(stream, () => browser[3](stream, () => stream)) } : summary(stream, q);
+      tab = browser ? { element: afterLogin(stream, () => browser[3](stream, () => stream, params)) } : summary(stream, q);
       body.append(tab.element);
     }
     await tab.show?.(stream, answer.history);

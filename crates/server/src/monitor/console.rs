@@ -1,6 +1,7 @@
 //! `/ui`: the routes of the web console. Its files and the logic of its pages are in `natterjack-console`.
 
 mod collect;
+mod feeds;
 pub(super) mod index;
 mod login;
 mod report;
@@ -25,11 +26,12 @@ pub(crate) use self::collect::send_report;
 use super::query::Query;
 use crate::server::Server;
 
-/// The console's state in a server. Both parts are empty while nobody uses the console.
+/// The console's state in a server. Its parts are empty while nobody uses the console.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     cache: collect::Cache,
     challenges: login::Challenges,
+    feeds: feeds::Feeds,
 }
 
 /// The HTTP client of a console request.
@@ -69,6 +71,7 @@ pub(super) async fn handle(
         ("/ui/messages", _) if is_post => login::handle(server, request, client).await.map(Answer::Json),
         ("/ui/messages", _) => Ok(Answer::Json(login::availability(&server.broker, client))),
         ("/ui/challenge", _) if is_post => login::challenge(server, request, client).await.map(Answer::Json),
+        ("/ui/feed", _) if is_post => feeds::poll(server, request, client).await.map(Answer::Json),
         _ => Err(Failure::new(404, "There is no such page.")),
     };
     match answer {

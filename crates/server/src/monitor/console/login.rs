@@ -18,7 +18,7 @@ use hyper::header::CONTENT_TYPE;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::{CloseReason, Conn};
 use natterjack_console::Failure;
-use natterjack_console::session::{self, Connection, Request};
+use natterjack_console::session::{self, Connection, Operation, Request};
 use natterjack_frontend::client::accept::serve_or_refuse;
 use natterjack_net::descriptors::first_reserved;
 use natterjack_net::socket::io::Io;
@@ -74,7 +74,7 @@ pub(super) fn availability(broker: &Broker, http_client: HttpClient) -> Value {
 }
 
 /// Checks that logins are possible, and reads the request's body.
-async fn read_body(
+pub(super) async fn read_body(
     broker: &Broker,
     request: hyper::Request<Incoming>,
     http_client: HttpClient,
@@ -99,7 +99,7 @@ async fn read_body(
     Ok(body.map_err(too_large)?.to_bytes())
 }
 
-async fn in_time(work: impl Future<Output = Result<Value, Failure>>) -> Result<Value, Failure> {
+pub(super) async fn in_time(work: impl Future<Output = Result<Value, Failure>>) -> Result<Value, Failure> {
     let outcome = timeout(REQUEST_TIMEOUT, Box::pin(work)).await;
     outcome.unwrap_or_else(|_| Err(Failure::new(504, "The request timed out.")))
 }
@@ -154,6 +154,9 @@ pub(super) async fn handle(
             waiting.ok_or_else(|| Failure::new(401, "The login took too long. Try again."))?
         };
         let outcome = client.run(&request).await;
+        if outcome.is_ok() && request.op == Operation::Follow {
+            return server.console.feeds.start(client, request.account, http_client);
+        }
         client.close(broker).await;
         outcome
     })
@@ -172,9 +175,9 @@ impl Drop for CloseGuard {
 
 /// A connection of the console to its own server.
 #[derive(Debug)]
-struct Client {
+pub(super) struct Client {
     guard: CloseGuard,
-    connection: Connection<UnixStream>,
+    pub(super) connection: Connection<UnixStream>,
 }
 
 impl Client {
@@ -208,13 +211,17 @@ impl Client {
 
     async fn run(&mut self, request: &Request) -> Result<Value, Failure> {
         self.connection.log_in(request, rand::random()).await?;
-        // Otherwise the user would see a stream of the same name in their own account, under the wrong heading.
         let account = Arc::clone(&self.guard.0.state.lock().account);
-        if *account.name != *request.account {
+        let is_login = request.op == Operation::Login;
+        // Otherwise the user would see a stream of the same name in their own account, under the wrong heading.
+        if *account.name != *request.account && !(is_login && request.account.is_empty()) {
             return Err(Failure::new(
                 403,
                 format!("This user belongs to the account {:?}.", account.tag()),
             ));
+        }
+        if is_login {
+            return Ok(json!({"account": &*account.name, "account_label": account.tag()}));
         }
         session::run(&mut self.connection, request).await
     }

@@ -1,6 +1,6 @@
 // Reads credentials files and nkey seeds, and signs nonces with the browser's Ed25519. The seed never leaves the page.
 
-import { toBase64 } from "./payload.js";
+import { toBase64 } from "../payload.js";
 
 const BASE32 = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /** The first byte of a user's public key, which makes its text start with U. */

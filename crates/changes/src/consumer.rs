@@ -1,4 +1,4 @@
-//! Previews of editing and deleting a consumer. `info` is always the response to `CONSUMER.INFO`.
+//! Previews of editing, resetting and deleting a consumer. `info` is always the response to `CONSUMER.INFO`.
 
 use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::json::JsonError;
@@ -106,6 +106,31 @@ pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
             impact.add_deletion("", count, stream.state.messages, which);
         }
         Some(_) => {}
+    }
+    Ok(impact)
+}
+
+/// The impact of resetting the consumer, so that it goes on at the stream sequence `seq`; 0 is the one after its ack floor.
+///
+/// # Errors
+/// If `info` has a value of the wrong type.
+pub async fn reset(api: &impl Api, info: &Value, seq: u64) -> Result<Impact, JsonError> {
+    let consumer: ConsumerInfo = parse(info)?;
+    let floor = consumer.ack_floor.stream_seq;
+    let passed = if seq == 0 { floor } else { seq - 1 };
+    let mut impact = Impact::default();
+    let repeated = consumer.delivered.stream_seq.saturating_sub(passed);
+    if repeated > 0 {
+        impact.add("", format!("delivers {} again", Count::AtMost(repeated)));
+    }
+    let skipped = passed.saturating_sub(floor).min(interest::backlog(&consumer));
+    if skipped > 0 {
+        let count = Count::AtMost(skipped);
+        impact.add("", format!("skips {count} without an ack"));
+        let stream = stream_of(api, &consumer).await;
+        if stream.is_none_or(|stream| stream.config.retention != Retention::Limits) {
+            impact.add_deletion("", count, skipped, "that only this consumer kept in the stream");
+        }
     }
     Ok(impact)
 }

@@ -32,6 +32,15 @@ impl Count {
         }
     }
 
+    /// Turns the count into an upper bound if `condition` holds.
+    pub(crate) const fn at_most_if(self, condition: bool) -> Self {
+        if condition && self.number() > 0 {
+            Self::AtMost(self.number())
+        } else {
+            self
+        }
+    }
+
     const fn precision(self) -> &'static str {
         match self {
             Self::Exactly(_) => "exactly",

@@ -3,12 +3,15 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::json::JsonError;
 use natterjack_jsapi::request::Purge;
-use natterjack_jsapi::stream::{Retention, StreamConfig, StreamInfo};
+use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamInfo};
 use serde_json::Value;
 
 use crate::impact::{Count, Impact, plural, thousands};
 use crate::interest;
 use crate::queries::{self, Api, parse};
+
+/// The API level of nats-server 2.15.
+const LEVEL_OF_2_15: u32 = 5;
 
 /// The impact of updating the stream to the configuration `new`. Does not check whether the server would accept it.
 ///
@@ -20,8 +23,12 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
     let mut impact = Impact::default();
     if stored > 0 {
         add_oldest(api, &stream, &new, &mut impact).await;
-        let count = beyond_subject_limit(api, &stream, &new).await;
-        let which = "beyond the new limit per subject";
+        // Servers differ in when they evict for a limit that refuses or has refused new messages.
+        let is_uncertain = old.discard_new_per_subject || new.discard_new_per_subject;
+        let count = beyond_subject_limit(api, &stream, &new)
+            .await
+            .at_most_if(is_uncertain);
+        let which = "beyond the limit per subject";
         impact.add_deletion("max_msgs_per_subject", count, stored, which);
         if old.retention == Retention::Limits && new.retention == Retention::Interest {
             add_interest(api, &stream, &mut impact).await;
@@ -38,19 +45,37 @@ fn lowered(old: i64, new: i64) -> Option<u64> {
     (new > 0 && (old <= 0 || new < old)).then_some(new.unsigned_abs())
 }
 
+/// The limits of count and size that delete messages once `new` applies, with their settings and descriptions.
+fn beyond_capacity(stream: &StreamInfo, new: &StreamConfig) -> Vec<(&'static str, Count, &'static str)> {
+    let (old, state) = (&stream.config, &stream.state);
+    // A stream that discards new messages keeps what it has, even beyond its limits. That is certain from 2.15 on.
+    let keeps = new.discard == Discard::New || new.sealed;
+    let level = old
+        .metadata
+        .get("_nats.level")
+        .and_then(|level| level.parse().ok());
+    if keeps && level.is_some_and(|level: u32| level >= LEVEL_OF_2_15) {
+        return Vec::new();
+    }
+    let begins_to_evict = old.discard == Discard::New && !keeps;
+    let applied = |old: i64, new: i64| lowered(if begins_to_evict { 0 } else { old }, new);
+    let mut limits = Vec::new();
+    if let Some(limit) = applied(old.max_bytes, new.max_bytes).filter(|limit| *limit < state.bytes) {
+        let excess = u128::from(state.bytes - limit) * u128::from(state.messages);
+        let estimate = u64::try_from(excess.div_ceil(state.bytes.into())).unwrap_or(state.messages);
+        limits.push(("max_bytes", Count::About(estimate), "beyond the size limit"));
+    }
+    if let Some(limit) = applied(old.max_msgs, new.max_msgs) {
+        let count = Count::Exactly(state.messages.saturating_sub(limit));
+        limits.push(("max_msgs", count.at_most_if(keeps), "beyond the message limit"));
+    }
+    limits
+}
+
 /// Adds the limits that delete the oldest messages. Only the strictest of them matters.
 async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, impact: &mut Impact) {
     let (old, state) = (&stream.config, &stream.state);
-    let mut limits = Vec::new();
-    if let Some(limit) = lowered(old.max_bytes, new.max_bytes).filter(|limit| *limit < state.bytes) {
-        let excess = u128::from(state.bytes - limit) * u128::from(state.messages);
-        let estimate = u64::try_from(excess.div_ceil(state.bytes.into())).unwrap_or(state.messages);
-        limits.push(("max_bytes", Count::About(estimate), "beyond the new size limit"));
-    }
-    if let Some(limit) = lowered(old.max_msgs, new.max_msgs) {
-        let count = Count::Exactly(state.messages.saturating_sub(limit));
-        limits.push(("max_msgs", count, "beyond the new message limit"));
-    }
+    let mut limits = beyond_capacity(stream, new);
     // Sealing removes the age limit.
     if lowered(old.max_age.0, new.max_age.0).is_some() && !new.sealed {
         let count = if stream.ts.is_zero() {
@@ -59,12 +84,8 @@ async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, imp
             queries::before_time(api, stream, GoTime(stream.ts.0.saturating_sub(new.max_age.0))).await
         };
         // A message with the TTL `never` outlives the age limit.
-        let count = if old.allow_msg_ttl {
-            Count::AtMost(count.number())
-        } else {
-            count
-        };
-        limits.push(("max_age", count, "older than the new maximum age"));
+        let count = count.at_most_if(old.allow_msg_ttl);
+        limits.push(("max_age", count, "older than the maximum age"));
     }
     let is_estimate = limits
         .iter()
@@ -80,7 +101,13 @@ async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, imp
 }
 
 async fn beyond_subject_limit(api: &impl Api, stream: &StreamInfo, new: &StreamConfig) -> Count {
-    let Some(limit) = lowered(stream.config.max_msgs_per_subject, new.max_msgs_per_subject) else {
+    let begins_to_evict = stream.config.discard_new_per_subject && !new.discard_new_per_subject;
+    let old = if begins_to_evict {
+        0
+    } else {
+        stream.config.max_msgs_per_subject
+    };
+    let Some(limit) = lowered(old, new.max_msgs_per_subject) else {
         return Count::Exactly(0);
     };
     // The fewest are deleted if the messages are spread evenly, and the most if one subject has all that it can.

@@ -22,6 +22,7 @@ pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::
                     log(format_args!("The connection was lost: {reason}; reconnecting"))
                 }
                 Event::Reconnected => log("Reconnected"),
+                Event::ServerError(error) => crate::permissions::report(error),
                 Event::LameDuck => log("The server entered lame duck mode and will shut down"),
                 Event::SlowConsumer { subject, dropped } => {
                     log(format_args!(

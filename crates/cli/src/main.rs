@@ -18,6 +18,8 @@ mod kv;
 mod messaging;
 mod migrate;
 mod monitoring;
+mod permissions;
+mod preview;
 mod run;
 mod schema;
 mod server;
@@ -74,13 +76,18 @@ fn execute(args: Args) -> anyhow::Result<ExitCode> {
         .enable_all()
         .build()?;
     let session = Session::new(args)?;
-    let result = runtime.block_on(async {
+    let command = async {
         let result = Box::pin(run::command(&session)).await;
         if result.is_ok() {
             session.close().await;
         }
         result
-    });
+    };
+    let result = match session.args.path {
+        // These report a violation as one of their results.
+        path if path == "doctor" || path.starts_with("server check ") => runtime.block_on(command),
+        path => runtime.block_on(permissions::guard(path, command)),
+    };
     // Flush on failure too, so that partial results are shown.
     session.out.flush()?;
     result

@@ -8,7 +8,7 @@ use crate::jetstream::{counter, object};
 use crate::messaging::{publish, request, service, trace};
 use crate::monitoring::{account, events, latency, top, traffic};
 use crate::session::Session;
-use crate::stream::{self, backup};
+use crate::stream::{self, backup, restore};
 use crate::tools::{convert, dev, error_codes, jwt, manual};
 use crate::{
     audit, auth, backups, bench, consumer, contexts, doctor, kv, migrate, schema, server, subscribe,
@@ -29,11 +29,11 @@ pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
         "jwt decode" => return jwt::decode(session).map(|()| ExitCode::SUCCESS),
         "backup stream" => return backup::save(session).await.map(|()| ExitCode::SUCCESS),
         "backup account" => return backup::save_all(session).await.map(|()| ExitCode::SUCCESS),
-        "backup restore stream" => return backup::restore(session).await.map(|()| ExitCode::SUCCESS),
+        "backup restore stream" => return restore::one(session).await.map(|()| ExitCode::SUCCESS),
         "backup edit" | "backup info" | "backup validate" | "backup lookup" => {
             return backups::run(session, path).map(|()| ExitCode::SUCCESS);
         }
-        "backup restore account" => return backup::restore_all(session).await.map(|()| ExitCode::SUCCESS),
+        "backup restore account" => return restore::all(session).await.map(|()| ExitCode::SUCCESS),
         _ => {}
     }
     match path.split(' ').next().unwrap_or_default() {

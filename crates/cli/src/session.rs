@@ -13,7 +13,8 @@ use tokio::sync::OnceCell;
 use crate::connect;
 use crate::context::Context;
 use crate::input::args::Args;
-use crate::input::{fields, prompt};
+use crate::input::prompt;
+use crate::permissions::{self, Violation};
 use crate::view::Output;
 use crate::view::output::log;
 
@@ -22,6 +23,16 @@ const SUBSCRIPTION_CAPACITY: usize = 512 * 1024;
 
 /// The API error of a cluster without a meta leader.
 pub(crate) const NO_META_LEADER: u16 = 10008;
+
+/// Nobody responds to an API request.
+#[derive(Debug)]
+pub(crate) struct NoJetStream;
+
+impl std::fmt::Display for NoJetStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("JetStream is not enabled for this account, or not reachable")
+    }
+}
 
 /// A running command.
 #[derive(Debug)]
@@ -103,7 +114,8 @@ impl Session {
             ));
         }
         let client = self.client().await?;
-        let reply = client.request_with_headers(subject, headers, payload).await?;
+        let request = client.request_with_headers(subject, headers, payload);
+        let reply = permissions::publishing(subject, request).await??;
         if trace {
             log(format_args!(
                 "<<< {subject}: {}\n",
@@ -124,8 +136,9 @@ impl Session {
         let reply = match self.request(&subject, &body).await {
             Ok(reply) => reply,
             Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => {
-                bail!("JetStream is not enabled for this account, or not reachable");
+                bail!(NoJetStream);
             }
+            Err(error) if error.is::<Violation>() => return Err(error),
             Err(error) => return Err(error.context(format!("{call} failed"))),
         };
         parse_response(reply.payload()).map_err(|error| {
@@ -168,19 +181,8 @@ impl Session {
         prompt::line(question, "")
     }
 
-    /// Prints the differences between two configurations. Returns whether there are any.
-    pub(crate) fn show_differences(&self, old: &Value, new: &Value) -> anyhow::Result<bool> {
-        let differences = fields::differences(old, new).join("\n");
-        if differences.is_empty() {
-            log("No difference in configuration");
-        } else {
-            self.out
-                .status(format_args!("Differences (-old +new):\n{differences}\n"))?;
-        }
-        Ok(!differences.is_empty())
-    }
-
-    /// Prompts for confirmation of a destructive action, unless `--force` is set. Fails if there is no terminal.
+    /// Prompts for confirmation of a destructive action, unless `--force` is set. Fails if there is no terminal. One
+    /// that deletes data uses `preview::confirm`, which says how much.
     pub(crate) fn confirm(&self, what: &str) -> anyhow::Result<()> {
         if self.args.is_on("force") {
             return Ok(());

@@ -60,6 +60,15 @@ fn exit_codes_tell_how_bad_it_is() {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
+fn nats_server_is_listed_as_such() {
+    let server =
+        Server::nats_server("accounts: {SYS: {users: [{user: s, password: s}]}}\nsystem_account: SYS");
+    let build = json(&server, "server ls --user s --password s -j")[0]["build"].take();
+    assert!(build.as_str().unwrap().starts_with("nats-server 2."), "{build}");
+}
+
+#[test]
 fn the_system_account_sees_servers() {
     let accounts =
         "SYS: {users: [{user: sys, password: s}]}, A: {jetstream: enabled, users: [{user: a, password: a}]}";
@@ -68,6 +77,7 @@ fn the_system_account_sees_servers() {
     let system = |line: &str| ok(&server, &format!("{line} --user sys --password s"));
     assert!(fails(&server, "server ls").contains("system account"));
     assert!(system("server ls 1").contains("│ one "));
+    assert!(system("server ls").contains(concat!("│ Natterjack ", env!("CARGO_PKG_VERSION"), " (")));
     assert!(system("server info").contains("Server information for one"));
     assert!(system("server info one").contains("Server information for one"));
     assert!(system("server ping").contains("1 reply "));

@@ -100,7 +100,7 @@ fn an_operator_moves_in_one_file() {
     let key = store.0.path().join("curve.nk").display().to_string();
     store.ok(&format!("auth nkey gen curve --output {key}"));
     for flag in ["", &format!(" --key {key}")] {
-        store.ok(&format!("auth operator backup OP {file}{flag}"));
+        store.ok(&format!("auth operator backup OP {file}{flag} -f"));
         let name = if flag.is_empty() { "PLAIN" } else { "SEALED" };
         other.ok(&format!("auth operator restore {name} {file}{flag}"));
         other.ok(&format!(

@@ -92,6 +92,32 @@ fn edits_show_the_differences_before_they_ask() {
 
 #[test]
 #[ignore = "needs python3"]
+fn progress_bars_end_at_their_total() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let at = dir.path().display();
+    ok(&server, "str add S --subjects s --defaults");
+    ok(&server, "bench js pub async s --stream S --msgs 300 --size 10KB");
+    for (line, end, total) in [
+        (
+            format!("str backup S {at}/S"),
+            "compressed data",
+            "2.9 MiB of 2.9 MiB",
+        ),
+        (format!("backup validate {at}/S"), "OK", " of "),
+        ("bench pub x --msgs 300".to_owned(), "msgs/sec", "300 of 300"),
+    ] {
+        let screen = Terminal::start(&server, &line).answer(end, "");
+        let last = screen
+            .split('\r')
+            .rfind(|part| part.contains("/s\x1b[K"))
+            .unwrap();
+        assert!(!last.contains('░') && last.contains(total), "{line}: {last}");
+    }
+}
+
+#[test]
+#[ignore = "needs python3"]
 fn keys_choose_a_stream_and_control_top() {
     let server = Server::configured(
         "server_name: one\nsystem_account: SYS\nno_auth_user: a\n\

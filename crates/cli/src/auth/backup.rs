@@ -63,6 +63,7 @@ pub(super) fn save(session: &Session, store: &Store) -> anyhow::Result<()> {
     all["accounts"] = accounts.into();
     let mut text = serde_json::to_vec_pretty(&all)?;
     let file = args.require("output")?;
+    crate::preview::confirm_overwrite(session, file)?;
     if let Some(key) = args.non_empty("key") {
         let key = curve(&seed(key)?)?;
         let sealed = key.seal(&text, &key).map_err(|error| anyhow!("{error}"))?;

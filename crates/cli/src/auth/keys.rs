@@ -163,7 +163,10 @@ fn encrypt(session: &Session, decrypt: bool) -> anyhow::Result<()> {
         result = format!("{}\n", STANDARD.encode(result)).into_bytes();
     }
     match args.non_empty("output") {
-        Some(file) => std::fs::write(file, result).with_context(|| file.to_owned()),
+        Some(file) => {
+            crate::preview::confirm_overwrite(session, file)?;
+            std::fs::write(file, result).with_context(|| file.to_owned())
+        }
         None => Ok(session.out.bytes(&result)?),
     }
 }

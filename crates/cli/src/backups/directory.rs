@@ -36,12 +36,12 @@ pub(super) enum Item {
 }
 
 /// A reader that reports the bytes read to a progress bar.
-struct ProgressReader {
+struct ProgressReader<'a> {
     file: BufReader<File>,
-    progress: Progress,
+    progress: &'a Progress,
 }
 
-impl Read for ProgressReader {
+impl Read for ProgressReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(out)?;
         self.progress.add(read as u64);
@@ -121,7 +121,7 @@ impl Backup {
         let progress = Progress::new(is_shown, file.metadata()?.len(), Unit::Bytes);
         let mut unpacker = Unpacker::new(ProgressReader {
             file: BufReader::new(file),
-            progress,
+            progress: &progress,
         });
         let (mut order, mut count) = (EntryOrder::default(), 0u64);
         loop {
@@ -135,10 +135,13 @@ impl Backup {
             };
             let next =
                 next.with_context(|| format!("{} is corrupt after entry {count}", self.archive.display()))?;
-            let Some(item) = next else { return Ok(()) };
+            let Some(item) = next else { break };
             count += 1;
             each(item)?;
         }
+        drop(unpacker);
+        progress.finish();
+        Ok(())
     }
 
     /// The SHA-256 digest of the archive.

@@ -18,11 +18,21 @@ pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (stream(session)?, args.require("consumer")?);
     // The consumer may not exist yet.
-    drop(
+    if let Ok(info) = session
+        .api(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null)
+        .await
+    {
+        let impact = natterjack_changes::consumer::delete(session, &info).await?;
+        super::confirm(
+            session,
+            &format!("replace consumer {consumer}"),
+            consumer,
+            &impact,
+        )?;
         session
             .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
-            .await,
-    );
+            .await?;
+    }
     let mut config = json!({
         "name": consumer, "durable_name": consumer, "deliver_policy": "all", "replay_policy": "instant",
         "ack_policy": args.text("acks").unwrap_or("explicit"), "max_deliver": -1,

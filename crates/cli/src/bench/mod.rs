@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
+use natterjack_changes::Impact;
 use natterjack_client::{Client, HeaderBlock};
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
@@ -22,6 +23,7 @@ use crate::session::{Session, sleep};
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
+use crate::{permissions, preview};
 use stats::Stats;
 
 /// Largest `max_payload` that a server can have.
@@ -30,6 +32,9 @@ const PAYLOAD_MAX: i64 = 64 * 1024 * 1024;
 const CLIENTS_MAX: u64 = 1024;
 /// A client updates the progress bar once per this many messages.
 const PROGRESS_BATCH: u64 = 256;
+
+/// The default names of the stream, the bucket's stream and the consumer.
+const OWN_NAMES: [&str; 3] = ["benchstream", "KV_benchbucket", "nats-bench"];
 
 /// Shared by all clients of a benchmark.
 #[derive(Debug)]
@@ -119,8 +124,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             })
             .collect()
     });
-    drop(bench);
     let results: Vec<Stats> = results.into_iter().collect::<anyhow::Result<_>>()?;
+    bench.progress.finish();
     if session.out.json {
         return session.out.json(&stats::to_json(&results, size));
     }
@@ -160,8 +165,14 @@ fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<St
             stats,
             unreported: 0,
         };
-        let done = Box::pin(worker.run()).await;
-        worker.client.close().await;
+        let run = async {
+            let done = Box::pin(worker.run()).await;
+            worker.client.close().await;
+            done
+        };
+        // The command's own guard cannot act while its thread waits for the clients.
+        let done = permissions::guard(bench.path, run).await;
+        bench.progress.add(worker.unreported);
         done.map(|()| worker.stats)
     })
 }
@@ -179,11 +190,29 @@ async fn prepare(session: &Session, path: &str) -> anyhow::Result<()> {
         consume::prepare(session).await?;
     }
     if args.is_on("purge") && path.starts_with("bench js ") {
-        session
-            .api(&format!("STREAM.PURGE.{}", args.require("stream")?), &Value::Null)
-            .await?;
+        purge(session, stream(session)?).await?;
     }
     Ok(())
+}
+
+async fn purge(session: &Session, stream: &str) -> anyhow::Result<()> {
+    let impact = preview::purge(session, stream, &json!({})).await?;
+    confirm(session, &format!("purge stream {stream}"), stream, &impact)?;
+    session
+        .api(&format!("STREAM.PURGE.{stream}"), &Value::Null)
+        .await
+        .map(drop)
+}
+
+/// Asks before data of the stream or consumer `name` is lost, unless that is the benchmarks' own.
+fn confirm(session: &Session, what: &str, name: &str, impact: &Impact) -> anyhow::Result<()> {
+    if impact.is_harmless() {
+        Ok(())
+    } else if OWN_NAMES.contains(&name) {
+        preview::announce(session, impact)
+    } else {
+        preview::confirm(session, what, impact)
+    }
 }
 
 impl<'a> Bench<'a> {

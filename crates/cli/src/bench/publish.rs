@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use natterjack_changes::Effect;
 use natterjack_client::jetstream::PublishMessage;
 use natterjack_client::{Bytes, HeaderBlock, JetStream};
 use natterjack_jsapi::headers::{BATCH_COMMIT, BATCH_ID, BATCH_SEQ, MSG_ID};
@@ -45,14 +46,25 @@ pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
         config["persist_mode"] = "async".into();
     }
     let name = stream(session)?;
-    if session
+    let Ok(current) = crate::stream::info(session, name).await else {
+        return session
+            .api(&format!("STREAM.CREATE.{name}"), &config)
+            .await
+            .map(drop);
+    };
+    let mut impact = natterjack_changes::stream::edit(session, &current, &config).await?;
+    if current["config"]["subjects"] != config["subjects"] {
+        let text = "replaces the stream's subjects and limits".to_owned();
+        impact.effects.push(Effect {
+            setting: "subjects",
+            text,
+        });
+    }
+    super::confirm(session, &format!("edit stream {name}"), name, &impact)?;
+    session
         .api(&format!("STREAM.UPDATE.{name}"), &config)
         .await
-        .is_err()
-    {
-        session.api(&format!("STREAM.CREATE.{name}"), &config).await?;
-    }
-    Ok(())
+        .map(drop)
 }
 
 /// Creates the bucket if it does not exist, and otherwise purges it if `--purge` is set.
@@ -73,9 +85,7 @@ pub(super) async fn prepare_bucket(session: &Session) -> anyhow::Result<()> {
         });
         session.api(&format!("STREAM.CREATE.{stream}"), &config).await?;
     } else if args.is_on("purge") {
-        session
-            .api(&format!("STREAM.PURGE.{stream}"), &Value::Null)
-            .await?;
+        super::purge(session, &stream).await?;
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::input::{fields, prompt};
 use crate::jetstream::balance::{self, Group};
 use crate::jetstream::listing::{self, Listing};
 use crate::monitoring::graph;
+use crate::preview;
 use crate::session::{Session, from_value, validate_name};
 use crate::stream;
 use crate::stream::report::{leaders, number, replicas};
@@ -204,7 +205,8 @@ async fn copy(session: &Session) -> anyhow::Result<()> {
 async fn edit(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = select_stream_and_consumer(session).await?;
-    let mut old = info(session, &stream, &consumer).await?["config"].take();
+    let current = info(session, &stream, &consumer).await?;
+    let mut old = current["config"].clone();
     fields::strip_server_metadata(&mut old);
     let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
@@ -218,15 +220,16 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         }
     }
     settings::check_server(session).await?;
-    if !session.show_differences(&settings::as_fields(&old), &settings::as_fields(&new))? {
+    fields::check_keywords(&new)?;
+    if !preview::show_differences(session, &settings::as_fields(&old), &settings::as_fields(&new))? {
         return Ok(());
     }
-    if args.is_on("dry-run") {
-        bail!("nothing was changed because of --dry-run");
-    }
-    if prompt::is_interactive() {
-        session.confirm(&format!("edit consumer {consumer} of stream {stream}"))?;
-    }
+    let impact = natterjack_changes::consumer::edit(session, &current, &new).await?;
+    preview::confirm_edit(
+        session,
+        &format!("edit consumer {consumer} of stream {stream}"),
+        &impact,
+    )?;
     print(
         session,
         create_or_update(session, &stream, &new, "update").await?,
@@ -281,7 +284,16 @@ fn table(consumers: &[ConsumerInfo]) -> Table {
 
 async fn remove(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = select_stream_and_consumer(session).await?;
-    session.confirm(&format!("delete consumer {consumer} of stream {stream}"))?;
+    let lookup = async {
+        let info = info(session, &stream, &consumer).await?;
+        Ok(natterjack_changes::consumer::delete(session, &info).await?)
+    };
+    preview::confirm_lookup(
+        session,
+        &format!("delete consumer {consumer} of stream {stream}"),
+        lookup,
+    )
+    .await?;
     session
         .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
         .await?;
@@ -485,8 +497,17 @@ async fn resume(session: &Session) -> anyhow::Result<()> {
 
 async fn reset(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = select_stream_and_consumer(session).await?;
-    session.confirm(&format!("reset consumer {consumer} of stream {stream}"))?;
     let seq = session.args.count("sequence")?;
+    let lookup = async {
+        let info = info(session, &stream, &consumer).await?;
+        Ok(natterjack_changes::consumer::reset(session, &info, seq.unwrap_or(0)).await?)
+    };
+    preview::confirm_lookup(
+        session,
+        &format!("reset consumer {consumer} of stream {stream}"),
+        lookup,
+    )
+    .await?;
     let body = seq.map_or_else(|| json!({}), |seq| json!({"seq": seq}));
     session
         .api(&format!("CONSUMER.RESET.{stream}.{consumer}"), &body)

@@ -1,8 +1,9 @@
 //! Maps flags to configuration fields, with one table per kind of configuration. Only flags given on the command line
 //! change a field.
 
-use anyhow::{Context as _, anyhow};
-use serde_json::{Value, json};
+use anyhow::{Context as _, anyhow, bail};
+pub(crate) use natterjack_changes::strip_server_metadata;
+use serde_json::Value;
 
 use crate::input::args::Args;
 use crate::input::values;
@@ -29,6 +30,32 @@ pub(crate) enum FieldType {
     /// An object with string values.
     Pairs,
 }
+
+/// The fields of streams and consumers that take a keyword.
+const KEYWORDS: &[(&str, &[&str])] = &[
+    ("retention", &["limits", "interest", "workqueue"]),
+    ("discard", &["old", "new"]),
+    ("storage", &["file", "memory"]),
+    ("compression", &["none", "s2"]),
+    ("persist_mode", &["default", "async"]),
+    (
+        "deliver_policy",
+        &[
+            "all",
+            "last",
+            "new",
+            "by_start_sequence",
+            "by_start_time",
+            "last_per_subject",
+        ],
+    ),
+    ("ack_policy", &["none", "all", "explicit", "flow_control"]),
+    ("replay_policy", &["instant", "original"]),
+    (
+        "priority_policy",
+        &["none", "overflow", "pinned_client", "prioritized"],
+    ),
+];
 
 /// A flag and the field it sets.
 pub(crate) type Field = (&'static str, &'static str, FieldType);
@@ -111,80 +138,28 @@ pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
     if !value.is_object() {
         return Err(anyhow!("{path} does not contain a configuration"));
     }
+    check_keywords(&value).with_context(|| path.to_owned())?;
     strip_server_metadata(&mut value);
     Ok(value)
 }
 
-/// Removes the metadata that servers add.
-pub(crate) fn strip_server_metadata(config: &mut Value) {
-    if let Some(metadata) = config.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|key, _| !key.starts_with("_nats."));
-        if metadata.is_empty()
-            && let Some(config) = config.as_object_mut()
-        {
-            config.remove("metadata");
-        }
-    }
-}
-
-/// Returns `- field: old` and `+ field: new` lines for the fields that differ.
-pub(crate) fn differences(old: &Value, new: &Value) -> Vec<String> {
-    let mut keys: Vec<&String> = Vec::new();
-    for key in [old, new]
-        .iter()
-        .filter_map(|config| config.as_object())
-        .flat_map(|config| config.keys())
-    {
-        if !keys.contains(&key) {
-            keys.push(key);
-        }
-    }
-    let mut lines = Vec::new();
-    for key in keys {
-        let (old, new) = (&old[key], &new[key]);
-        if is_same(old, new) {
+/// Fails if a field of a stream's or consumer's configuration has an unknown keyword. A server would not name the field.
+pub(crate) fn check_keywords(config: &Value) -> anyhow::Result<()> {
+    for (key, value) in config.as_object().into_iter().flatten() {
+        let Some((_, words)) = KEYWORDS.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)) else {
             continue;
-        }
-        for (sign, value) in [('-', old), ('+', new)] {
-            if !value.is_null() {
-                lines.push(format!("{sign} {key}: {value}"));
-            }
+        };
+        if !value.is_null() && value != "" && words.iter().all(|word| value != word) {
+            bail!("{key} is {value}: expected one of {}", words.join(", "));
         }
     }
-    lines
-}
-
-/// Whether two values are equivalent, ignoring array order and treating absent, zero and empty values as equal.
-fn is_same(old: &Value, new: &Value) -> bool {
-    let is_empty = |value: &Value| match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::Number(number) => number.as_i64() == Some(0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(list) => list.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-        Value::Bool(true) => false,
-    };
-    let sorted = |value: &Value| match value {
-        Value::Array(list) => {
-            let mut list: Vec<String> = list.iter().map(Value::to_string).collect();
-            list.sort_unstable();
-            json!(list)
-        }
-        other => other.clone(),
-    };
-    (is_empty(old) && is_empty(new)) || sorted(old) == sorted(new)
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn differences_ignore_equivalent_values() {
-        let old = json!({"a": 1, "b": ["x", "y"], "c": false, "d": 5});
-        let new = json!({"a": 2, "b": ["y", "x"]});
-        assert_eq!(differences(&old, &new), ["- a: 1", "+ a: 2", "- d: 5"]);
-    }
+    use serde_json::json;
 
     #[test]
     fn whole_numbers_become_integers() {

@@ -1,4 +1,4 @@
-//! Object store and counter commands, and helpers shared by the JetStream commands: listing, publishing, pulling and moving leaders.
+//! Object store and counter commands, and helpers shared by the JetStream commands: listing, publishing, reading and moving leaders.
 
 pub(crate) mod balance;
 pub(crate) mod counter;
@@ -7,3 +7,4 @@ pub(crate) mod object;
 pub(crate) mod publish;
 pub(crate) mod pull;
 pub(crate) mod step_down;
+pub(crate) mod stored;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use base64::engine::general_purpose::URL_SAFE;
 use natterjack_client::HeaderBlock;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers::ROLLUP;
@@ -17,14 +17,18 @@ use sha2::{Digest, Sha256};
 use crate::ids;
 use crate::input::values::now;
 use crate::jetstream::pull::{self, Pull, parse_metadata};
+use crate::jetstream::stored;
 use crate::kv::bucket::{self, Kind};
-use crate::session::{Session, is_api_error, parse_response, take_server_error};
+use crate::permissions::Violation;
+use crate::preview;
+use crate::session::{Session, parse_response, take_server_error};
 use crate::view::progress::{Progress, Unit};
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 const DEFAULT_CHUNK_BYTES: i64 = 128 * 1024;
 const BATCH: u64 = 64;
-const NO_MESSAGE: u16 = 10037;
+/// The most links that are followed to an object.
+const LINKS_MAX: usize = 16;
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -38,12 +42,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         _ => {}
     }
     let name = args.require("bucket")?;
-    let store = Store {
-        session,
-        name,
-        stream: Kind::ObjectStore.stream(name)?,
-    };
-    match path {
+    let store = Store::new(session, name)?;
+    let result = match path {
         "object put" => store.put().await,
         "object get" => store.get().await,
         "object ls" => store.list().await,
@@ -62,6 +62,27 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "object seal" => store.seal().await,
         "object watch" => store.watch().await,
         _ => bail!("{path} is not implemented"),
+    };
+    result.map_err(|error| bucket::name_if_missing(error, name))
+}
+
+/// The bucket and the name that a link points to. A link to a bucket has no name.
+fn link_of(meta: &Value) -> Option<(&str, &str)> {
+    let link = &meta["options"]["link"];
+    Some((
+        link["bucket"].as_str()?,
+        link["name"].as_str().unwrap_or_default(),
+    ))
+}
+
+/// What replacing or deleting an object does.
+fn describe_loss(meta: &Value) -> String {
+    match link_of(meta) {
+        Some(_) => "deletes a link, but not its target".to_owned(),
+        None => format!(
+            "deletes an object of {}",
+            human::bytes(meta["size"].as_u64().unwrap_or(0))
+        ),
     }
 }
 
@@ -69,11 +90,43 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 #[derive(Debug)]
 struct Store<'a> {
     session: &'a Session,
-    name: &'a str,
+    name: String,
     stream: String,
 }
 
-impl Store<'_> {
+impl<'a> Store<'a> {
+    fn new(session: &'a Session, name: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            session,
+            name: name.to_owned(),
+            stream: Kind::ObjectStore.stream(name)?,
+        })
+    }
+
+    /// The store and the metadata of the object that `file` is, or links to.
+    async fn resolve(&self, file: &str) -> anyhow::Result<(Self, Value)> {
+        let mut store = Self::new(self.session, &self.name)?;
+        let mut meta = store.meta(file).await?;
+        let mut path = vec![format!("{} > {file}", self.name)];
+        while let Some((bucket, name)) = link_of(&meta) {
+            let chain = path.join(", which links to ");
+            if name.is_empty() {
+                bail!("{chain} is a link to the whole bucket {bucket:?}; `object ls` lists its objects");
+            }
+            let target = format!("{bucket} > {name}");
+            if path.contains(&target) || path.len() > LINKS_MAX {
+                bail!("the links form a loop or too long a chain: {chain}, which links to {target}");
+            }
+            store = Self::new(self.session, bucket)?;
+            meta = store
+                .meta(name)
+                .await
+                .with_context(|| format!("cannot follow the link {chain}"))?;
+            path.push(target);
+        }
+        Ok((store, meta))
+    }
+
     fn meta_subject(&self, file: &str) -> String {
         format!("$O.{}.M.{}", self.name, URL_SAFE.encode(file))
     }
@@ -88,19 +141,16 @@ impl Store<'_> {
 
     async fn find(&self, file: &str) -> anyhow::Result<Option<Value>> {
         let request = json!({"last_by_subj": self.meta_subject(file)});
-        let response = match self
-            .session
-            .api(&format!("STREAM.MSG.GET.{}", self.stream), &request)
-            .await
-        {
-            Err(error) if is_api_error(&error, NO_MESSAGE) => return Ok(None),
-            response => response?,
+        let message = stored::get(self.session, &self.stream, &request).await;
+        let Some(message) = message.map_err(|error| bucket::name_if_missing(error, &self.name))? else {
+            return Ok(None);
         };
-        let message = &response["message"];
-        let data = STANDARD.decode(message["data"].as_str().unwrap_or_default())?;
-        let mut meta: Value = serde_json::from_slice(&data).context("the object's metadata is corrupt")?;
+        let meta = serde_json::from_slice(&message.payload)
+            .ok()
+            .filter(Value::is_object);
+        let mut meta = meta.context("the object's metadata is corrupt")?;
         // The server's timestamp is the authoritative modification time.
-        meta["mtime"] = message["time"].clone();
+        meta["mtime"] = message.time.to_string().into();
         Ok(Some(meta))
     }
 
@@ -111,6 +161,16 @@ impl Store<'_> {
         let text = |name: &str| meta[name].as_str().unwrap_or_default();
         let mut sheet = Sheet::new(format!("Object information for {} > {}", self.name, text("name")));
         sheet.text("Description", text("description"));
+        if let Some((bucket, name)) = link_of(meta) {
+            sheet.row(
+                "Link To",
+                if name.is_empty() {
+                    bucket.to_owned()
+                } else {
+                    format!("{bucket} > {name}")
+                },
+            );
+        }
         sheet.row("Size", Cell::bytes(meta["size"].as_u64().unwrap_or(0)));
         sheet.row(
             "Modification Time",
@@ -146,9 +206,9 @@ impl Store<'_> {
         let name = args.non_empty("name").or(path);
         let name = name.context("a name is missing: give a file, or --name for standard input")?;
         let old = self.find(name).await?.filter(|meta| meta["deleted"] != true);
-        if old.is_some() {
-            self.session
-                .confirm(&format!("replace object {name} of {}", self.name))?;
+        if let Some(old) = &old {
+            let what = format!("replace object {name} of {}", self.name);
+            preview::confirm(self.session, &what, describe_loss(old))?;
         }
         let (mut input, length): (Box<dyn Read>, u64) = match path {
             Some(path) => {
@@ -224,7 +284,7 @@ impl Store<'_> {
             }
             digest.update(&data);
             let reply = super::publish::request(self.session, &subject, &HeaderBlock::new(), &data).await;
-            if reply.is_err()
+            if reply.as_ref().is_err_and(|error| !error.is::<Violation>())
                 && let Some(error) = take_server_error(&mut events)
             {
                 bail!("the server rejected the object: {error}");
@@ -233,6 +293,7 @@ impl Store<'_> {
             (size, chunks) = (size + data.len() as u64, chunks + 1);
             progress.add(data.len() as u64);
         }
+        progress.finish();
         Ok((size, chunks, digest.finalize().into()))
     }
 
@@ -257,7 +318,7 @@ impl Store<'_> {
     async fn get(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
         let file = args.require("file")?;
-        let meta = self.meta(file).await?;
+        let (store, meta) = self.resolve(file).await?;
         let target = args.non_empty("output").unwrap_or_else(|| {
             Path::new(file)
                 .file_name()
@@ -265,12 +326,10 @@ impl Store<'_> {
                 .unwrap_or(file)
         });
         if target == "-" {
-            return self.read(&meta, &mut std::io::stdout()).await;
+            return store.read(&meta, &mut std::io::stdout()).await;
         }
         let path = Path::new(target);
-        if path.exists() && !args.is_on("force") {
-            self.session.confirm(&format!("overwrite {target}"))?;
-        }
+        preview::confirm_overwrite(self.session, target)?;
         let started = Instant::now();
         let dir = path
             .parent()
@@ -279,7 +338,7 @@ impl Store<'_> {
         // Download to a temporary file, so that a failed transfer leaves the old file intact.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         let mut new = tempfile::Builder::new().permissions(mode).tempfile_in(dir)?;
-        self.read(&meta, &mut new).await?;
+        store.read(&meta, &mut new).await?;
         new.persist(path).with_context(|| target.to_owned())?;
         if self.session.out.json {
             return self.session.out.json(&meta);
@@ -351,7 +410,7 @@ impl Store<'_> {
     }
 
     async fn list(&self) -> anyhow::Result<()> {
-        bucket::info(self.session, Kind::ObjectStore, self.name).await?;
+        bucket::info(self.session, Kind::ObjectStore, &self.name).await?;
         let all = self.all().await?;
         if self.session.args.is_on("names") {
             for (meta, _) in &all {
@@ -373,8 +432,8 @@ impl Store<'_> {
 
     async fn remove(&self, file: &str) -> anyhow::Result<()> {
         let mut meta = self.meta(file).await?;
-        self.session
-            .confirm(&format!("delete object {file} of {}", self.name))?;
+        let what = format!("delete object {file} of {}", self.name);
+        preview::confirm(self.session, &what, describe_loss(&meta))?;
         for (key, value) in [
             ("deleted", json!(true)),
             ("size", json!(0)),
@@ -388,18 +447,14 @@ impl Store<'_> {
         outln!(self.session, "Removed {} > {file}", self.name)?;
         bucket::print(
             self.session,
-            &bucket::info(self.session, Kind::ObjectStore, self.name).await?,
+            &bucket::info(self.session, Kind::ObjectStore, &self.name).await?,
             Kind::ObjectStore,
         )
     }
 
     async fn seal(&self) -> anyhow::Result<()> {
-        self.session.confirm(&format!(
-            "seal {}, after which nothing can be added or removed",
-            self.name
-        ))?;
-        let mut config = bucket::info(self.session, Kind::ObjectStore, self.name).await?["config"].take();
-        config["sealed"] = true.into();
+        let current = bucket::info(self.session, Kind::ObjectStore, &self.name).await?;
+        let config = preview::confirm_seal(self.session, &format!("seal {}", self.name), &current).await?;
         let info = self
             .session
             .api(&format!("STREAM.UPDATE.{}", self.stream), &config)
@@ -411,7 +466,7 @@ impl Store<'_> {
     }
 
     async fn watch(&self) -> anyhow::Result<()> {
-        bucket::info(self.session, Kind::ObjectStore, self.name).await?;
+        bucket::info(self.session, Kind::ObjectStore, &self.name).await?;
         let subject = format!("$O.{}.M.>", self.name);
         let config = json!({"deliver_policy": "last_per_subject", "filter_subject": subject});
         let (consumer, _) = pull::create_ephemeral(self.session, &self.stream, config).await?;

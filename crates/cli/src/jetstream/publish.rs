@@ -6,9 +6,10 @@ use anyhow::anyhow;
 use natterjack_client::{HeaderBlock, Message, RequestError};
 use serde_json::json;
 
+use crate::permissions::Violation;
 use crate::session::{NO_META_LEADER, Session, is_api_error};
 
-/// Maximum wait for the stream lookup, which gets no response if the user may not use the JetStream API.
+/// Maximum wait for the stream lookup, which gets no response from a cluster that is electing a leader.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes a message and returns the stream's reply.
@@ -44,7 +45,9 @@ async fn explain_no_responders(session: &Session, subject: &str) -> anyhow::Erro
             "the message was not stored: the cluster has no meta leader and may have lost its quorum, and no stream \
              responded on {subject:?}"
         ),
-        Ok(Err(error)) => error.context(format!("no stream responded on subject {subject:?}")),
-        Err(_) => anyhow!("no stream responded on subject {subject:?}: there is none, or it has no leader"),
+        Ok(Err(error)) if !error.is::<Violation>() => {
+            error.context(format!("no stream responded on subject {subject:?}"))
+        }
+        _ => anyhow!("no stream responded on subject {subject:?}: there is none, or it has no leader"),
     }
 }

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use natterjack_client::{Client, Message, Subscription};
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
-use crate::session::{Session, validate_name};
+use crate::session::{Session, is_api_error, validate_name};
 
 /// Added to the pull's expiry, so that the server's status normally ends the wait before the local timeout.
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
+/// The errors with which a work queue refuses a consumer without acks.
+const NEEDS_ACKS: [u16; 2] = [10084, 10098];
 
 /// Sends pull requests to one consumer and receives the messages.
 #[derive(Debug)]
@@ -162,7 +164,14 @@ pub(crate) async fn create_ephemeral(
             &format!("CONSUMER.CREATE.{}.{name}", validate_name(stream)?),
             &body,
         )
-        .await?;
+        .await
+        .map_err(|error| {
+            if NEEDS_ACKS.iter().any(|code| is_api_error(&error, *code)) {
+                anyhow!("stream {stream} is a work queue, from which a consumer would take the messages; `stream view` only reads them")
+            } else {
+                error
+            }
+        })?;
     Ok((name, info["num_pending"].as_u64().unwrap_or(0)))
 }
 

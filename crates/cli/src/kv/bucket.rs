@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
 use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
-use crate::input::prompt;
 use crate::jetstream::listing::{self, Listing};
+use crate::preview;
 use crate::session::{Session, from_value, is_api_error, validate_name};
-use crate::stream::config::{placement, removes_messages};
+use crate::stream::config::placement;
 use crate::stream::show::{self, capitalize};
 use crate::view::{Cell, Sheet, Table, human, outln};
 
@@ -104,19 +104,15 @@ pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
 /// Updates a bucket from the arguments.
 pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let bucket = session.args.require("bucket")?;
-    let mut current = info(session, kind, bucket).await?;
-    let mut old = current["config"].take();
+    let current = info(session, kind, bucket).await?;
+    let mut old = current["config"].clone();
     fields::strip_server_metadata(&mut old);
     let mut config = old.clone();
     apply(&mut config, &session.args, kind)?;
-    // The `nats` CLI never asks here, so scripts written for it pass no `--force`.
-    if session.show_differences(&old, &config)?
-        && prompt::is_interactive()
-        && removes_messages(&current["state"], &config)
-    {
-        session.confirm(&format!(
-            "edit bucket {bucket} and delete the data beyond its new limits"
-        ))?;
+    preview::show_differences(session, &old, &config)?;
+    let impact = natterjack_changes::stream::edit(session, &current, &config).await?;
+    if !impact.is_harmless() {
+        preview::confirm(session, &format!("edit bucket {bucket}"), impact)?;
     }
     let info = session
         .api(&format!("STREAM.UPDATE.{}", kind.stream(bucket)?), &config)
@@ -189,19 +185,23 @@ fn remove(config: &mut Value, key: &str) {
 
 /// Returns the info of the backing stream of `bucket`.
 pub(crate) async fn info(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<Value> {
-    match session
-        .api(&format!("STREAM.INFO.{}", kind.stream(bucket)?), &Value::Null)
-        .await
-    {
-        Err(error) if is_api_error(&error, STREAM_NOT_FOUND) => bail!("bucket {bucket:?} was not found"),
-        info => info,
+    let info = crate::stream::info(session, &kind.stream(bucket)?).await;
+    info.map_err(|error| name_if_missing(error, bucket))
+}
+
+/// Replaces "stream not found" with an error that names `bucket`.
+pub(crate) fn name_if_missing(error: anyhow::Error, bucket: &str) -> anyhow::Error {
+    if is_api_error(&error, STREAM_NOT_FOUND) {
+        anyhow!("bucket {bucket:?} was not found")
+    } else {
+        error
     }
 }
 
 /// Deletes a bucket and its contents.
 pub(crate) async fn delete(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<()> {
-    info(session, kind, bucket).await?;
-    session.confirm(&format!("delete bucket {bucket} and all its contents"))?;
+    let what = format!("delete bucket {bucket} and all its contents");
+    preview::confirm_deletion(session, &what, &kind.stream(bucket)?).await?;
     session
         .api(&format!("STREAM.DELETE.{}", kind.stream(bucket)?), &Value::Null)
         .await?;

@@ -6,8 +6,7 @@ use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use natterjack_changes::Count;
 use natterjack_client::{HeaderBlock, Message};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers::{EXPECTED_LAST_SUBJECT_SEQ, KV_OPERATION, MARKER_REASON, ROLLUP, TTL};
@@ -15,12 +14,14 @@ use serde_json::{Value, json};
 
 use crate::input::values::now;
 use crate::jetstream::pull::{self, Pull, parse_metadata};
+use crate::jetstream::stored;
+use crate::permissions::Violation;
+use crate::preview;
 use crate::session::{Session, is_api_error, parse_response};
 use crate::view::{Cell, Table, human, outln};
 use bucket::Kind;
 
 const BATCH: u64 = 500;
-const NO_MESSAGE: u16 = 10037;
 const WRONG_SEQUENCE: [u16; 2] = [10071, 10164];
 /// Compaction keeps delete markers younger than this many nanoseconds, so that watchers see them.
 const MARKER_RETENTION_NS: i64 = 30 * 60 * 1_000_000_000;
@@ -60,7 +61,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         name,
         stream: Kind::KeyValue.stream(name)?,
     };
-    match path {
+    let result = match path {
         "kv info" => bucket::print(
             session,
             &bucket::info(session, Kind::KeyValue, name).await?,
@@ -79,7 +80,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "kv watch" => bucket.watch().await,
         "kv compact" => bucket.compact().await,
         _ => bail!("{path} is not implemented"),
-    }
+    };
+    result.map_err(|error| bucket::name_if_missing(error, name))
 }
 
 /// A bucket that a command works on.
@@ -116,7 +118,10 @@ impl Bucket<'_> {
             format!("{api}{subject}")
         };
         let reply = crate::jetstream::publish::request(self.session, &subject, headers, value).await;
-        let reply = reply.with_context(|| format!("bucket {:?} did not respond", self.name))?;
+        let reply = match reply {
+            Err(error) if error.is::<Violation>() => return Err(error),
+            reply => reply.with_context(|| format!("bucket {:?} did not respond", self.name))?,
+        };
         Ok(parse_response(reply.payload())?["seq"].as_u64().unwrap_or(0))
     }
 
@@ -185,32 +190,15 @@ impl Bucket<'_> {
         Ok(outln!(self.session, "{}", String::from_utf8_lossy(value))?)
     }
 
-    /// Fetches one entry with a `STREAM.MSG.GET` request.
+    /// Fetches the entry that `request` selects.
     async fn get(&self, request: Value) -> anyhow::Result<Option<Entry>> {
-        let mut response = match self
-            .session
-            .api(&format!("STREAM.MSG.GET.{}", self.stream), &request)
-            .await
-        {
-            Err(error) if is_api_error(&error, NO_MESSAGE) => return Ok(None),
-            response => response?,
-        };
-        let message = response["message"].take();
-        let text = |name: &str| message[name].as_str().unwrap_or_default();
-        let headers = STANDARD.decode(text("hdrs"))?;
-        let headers = String::from_utf8_lossy(&headers).into_owned();
-        let header = |name: &str| {
-            let line = headers
-                .lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.map(str::trim)
-        };
-        Ok(Some(Entry {
-            key: self.key_of(text("subject")),
-            value: STANDARD.decode(text("data"))?,
-            revision: message["seq"].as_u64().unwrap_or(0),
-            time: GoTime::parse(text("time")).unwrap_or_default(),
-            operation: operation(header(KV_OPERATION), header(MARKER_REASON)),
+        let message = stored::get(self.session, &self.stream, &request).await?;
+        Ok(message.map(|message| Entry {
+            key: self.key_of(&message.subject),
+            revision: message.seq,
+            time: message.time,
+            operation: operation(message.header(KV_OPERATION), message.header(MARKER_REASON)),
+            value: message.payload,
             pending: 0,
         }))
     }
@@ -275,8 +263,17 @@ impl Bucket<'_> {
 
     async fn remove(&self, operation: &str) -> anyhow::Result<()> {
         let key = self.key()?;
-        self.session
-            .confirm(&format!("delete key {key} of bucket {}", self.name))?;
+        let (what, request) = (
+            format!("delete key {key} of bucket {}", self.name),
+            json!({"filter": self.subject(key)?}),
+        );
+        if operation == "PURGE" {
+            let lookup = preview::purge(self.session, &self.stream, &request);
+            preview::confirm_lookup(self.session, &what, lookup).await?;
+        } else {
+            let effect = "deletes 1 value, which remains only if the bucket keeps a history";
+            preview::confirm(self.session, &what, effect)?;
+        }
         let mut headers = HeaderBlock::new().with(KV_OPERATION, operation)?;
         if operation == "PURGE" {
             headers.push(ROLLUP, "sub")?;
@@ -334,10 +331,8 @@ impl Bucket<'_> {
     async fn revert(&self) -> anyhow::Result<()> {
         let (key, revision) = (self.key()?, self.session.args.count("revision")?);
         let old = self.current(key, revision).await?;
-        self.session.confirm(&format!(
-            "set key {key} to its value at revision {}",
-            old.revision
-        ))?;
+        let what = format!("set key {key} to its value at revision {}", old.revision);
+        preview::confirm(self.session, &what, "replaces 1 value")?;
         self.store(key, &HeaderBlock::new(), &old.value).await?;
         self.history().await
     }
@@ -413,22 +408,36 @@ impl Bucket<'_> {
     }
 
     async fn compact(&self) -> anyhow::Result<()> {
-        self.session
-            .confirm(&format!("purge the deleted keys of bucket {}", self.name))?;
         let config = json!({"deliver_policy": "last_per_subject", "headers_only": true});
-        for entry in self
-            .read(">", config)
-            .await?
-            .iter()
-            .filter(|entry| entry.operation != "PUT")
-        {
-            let mut request = json!({"filter": self.subject(&entry.key)?});
-            if now().0 - entry.time.0 < MARKER_RETENTION_NS {
-                request["keep"] = 1.into();
+        let mut deleted = self.read(">", config).await?;
+        deleted.retain(|entry| entry.operation != "PUT");
+        let started = now();
+        let keeps_marker = |entry: &Entry| started.0 - entry.time.0 < MARKER_RETENTION_NS;
+        let lookup = async {
+            let counts = crate::stream::messages::subject_counts(self.session, &self.stream, ">").await?;
+            let purged = |entry: &Entry| {
+                let stored = counts
+                    .get(&format!("$KV.{}.{}", self.name, entry.key))?
+                    .as_u64()?;
+                Some(stored.saturating_sub(keeps_marker(entry).into()))
+            };
+            let count = Count::Exactly(deleted.iter().filter_map(purged).sum());
+            Ok(format!(
+                "deletes {count} of {}",
+                human::plural(deleted.len(), "deleted key")
+            ))
+        };
+        let what = format!("purge the deleted keys of bucket {}", self.name);
+        preview::confirm_lookup(self.session, &what, lookup).await?;
+        for entry in &deleted {
+            // The key may have been written again while the question was open.
+            let end = entry.revision.saturating_add((!keeps_marker(entry)).into());
+            let request = json!({"filter": self.subject(&entry.key)?, "seq": end});
+            if end > 1 {
+                self.session
+                    .api(&format!("STREAM.PURGE.{}", self.stream), &request)
+                    .await?;
             }
-            self.session
-                .api(&format!("STREAM.PURGE.{}", self.stream), &request)
-                .await?;
         }
         Ok(())
     }

@@ -76,7 +76,6 @@ async fn request_once(
     );
     let client = session.client().await?;
     let inbox = client.new_inbox();
-    let mut events = client.events();
     let mut replies = client.subscribe(&inbox).await?;
     let sent = Instant::now();
     client
@@ -88,10 +87,7 @@ async fn request_once(
             Ok(Some(reply)) => reply,
             Ok(None) => bail!("the connection was lost"),
             Err(_) if received > 0 => return Ok(()),
-            Err(_) => match take_server_error(&mut events) {
-                Some(error) => bail!("the server rejected the request: {error}"),
-                None => bail!("no reply within {wait:?}"),
-            },
+            Err(_) => bail!("no reply within {wait:?}"),
         };
         if received == 0 && reply.payload().is_empty() && matches!(reply.status(), Some((503, _))) {
             bail!("no responders are available for {subject:?}");

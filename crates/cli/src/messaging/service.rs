@@ -44,9 +44,17 @@ async fn discover(session: &Session, verb: &str) -> anyhow::Result<Vec<(Value, D
     }
     let mut found = system::gather_raw(session, &subject, b"")
         .await
-        .map_err(|_| anyhow!("no service responded"))?;
+        .map_err(explain_silence)?;
     found.sort_by(|(a, _), (b, _)| (text(a, "name"), text(a, "id")).cmp(&(text(b, "name"), text(b, "id"))));
     Ok(found)
+}
+
+fn explain_silence(error: anyhow::Error) -> anyhow::Error {
+    if error.is::<crate::permissions::Violation>() {
+        error
+    } else {
+        anyhow!("no service responded")
+    }
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
@@ -148,7 +156,7 @@ async fn call_endpoint(session: &Session) -> anyhow::Result<()> {
         session.args.require("endpoint")?,
     );
     let found = system::gather_raw(session, &format!("$SRV.INFO.{name}"), b"").await;
-    let found = found.map_err(|_| anyhow!("no service responded"))?;
+    let found = found.map_err(explain_silence)?;
     let endpoint = found[0].0["endpoints"]
         .as_array()
         .into_iter()

@@ -81,10 +81,9 @@ impl Side {
             error: Option<IgnoredAny>,
         }
         let reply = async {
-            let reply = self
-                .client
-                .request(format!("{}{call}", self.api_prefix), body)
-                .await?;
+            let subject = format!("{}{call}", self.api_prefix);
+            let reply =
+                crate::permissions::publishing(&subject, self.client.request(&subject, body)).await??;
             if serde_json::from_slice::<Response>(reply.payload())?
                 .error
                 .is_some()

@@ -21,7 +21,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "account info" => info(session).await,
         "account backup" => backup::save_all(session).await,
-        "account restore" => backup::restore_all(session).await,
+        "account restore" => crate::stream::restore::all(session).await,
         "account report connections" => connections::report(session, "$SYS.REQ.ACCOUNT.PING.CONNZ").await,
         "account tls" => certificates::report(session).await,
         "account report statistics" => statistics(session).await,

@@ -85,15 +85,51 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     if args.is_on("reverse") {
         servers.reverse();
     }
+    add_builds(session, &mut servers).await;
     if session.out.json {
         session
             .out
             .json(&servers.iter().map(|(server, _)| server.clone()).collect())?;
         return check_expected(session, servers.len());
     }
+    session.out.table(&table(session, &servers))?;
+    check_expected(session, servers.len())
+}
+
+/// The program that a server runs. Its `version` is that of the nats-server whose protocol it speaks.
+fn build(varz: &Value) -> String {
+    let program = match text(varz, "natterjack") {
+        "" => format!("nats-server {}", text(varz, "version")),
+        version => format!("Natterjack {version}"),
+    };
+    match text(varz, "git_commit") {
+        "" => program,
+        commit => format!("{program} ({commit})"),
+    }
+}
+
+/// Adds `build` to each response, since only VARZ tells it. It is null if the server does not answer that.
+async fn add_builds(session: &Session, servers: &mut [TimedResponse]) {
+    let (subject, count) = (format!("{PING}.VARZ"), servers.len());
+    let all = if session.args.given("archive") {
+        system::gather(session, &subject, &empty_body()).await
+    } else {
+        system::gather_until(session, &subject, &empty_body(), |all| all.len() >= count).await
+    };
+    let all = all.unwrap_or_default();
+    for (response, _) in servers.iter_mut().filter(|(response, _)| response.is_object()) {
+        let own = all
+            .iter()
+            .find(|varz| varz["server"]["id"] == response["server"]["id"]);
+        let varz = own.map(|varz| &varz["data"]).filter(|varz| varz.is_object());
+        response["build"] = varz.map(build).into();
+    }
+}
+
+fn table(session: &Session, servers: &[TimedResponse]) -> Table {
     let headers = [
-        "Name", "Cluster", "Host", "Version", "JS", "Conns", "Subs", "Routes", "GWs", "Mem", "CPU %",
-        "Cores", "Slow", "Uptime", "RTT",
+        "Name", "Cluster", "Host", "Version", "Build", "JS", "Conns", "Subs", "Routes", "GWs", "Mem",
+        "CPU %", "Cores", "Slow", "Uptime", "RTT",
     ];
     let mut table = Table::new("Server Overview", &headers);
     let [names, hosts] = ["name", "host"].map(|key| {
@@ -103,7 +139,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         )
     });
     let mut sums = [0; 4];
-    for (response, rtt) in &servers {
+    for (response, rtt) in servers {
         let (server, stats) = (&response["server"], &response["statsz"]);
         let counts = ["connections", "subscriptions", "mem", "slow_consumers"].map(|key| number(&stats[key]));
         for (sum, count) in sums.iter_mut().zip(counts) {
@@ -115,6 +151,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             Cell::from(text(server, "cluster")),
             hosts.cell(text(server, "host")),
             Cell::from(text(server, "ver")),
+            Cell::from(response["build"].as_str().unwrap_or("unknown")),
             Cell::from(if server["jetstream"] == true { "yes" } else { "no" }),
             Cell::from(counts[0]),
             Cell::from(counts[1]),
@@ -134,6 +171,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         Cell::from(servers.len()),
         Cell::default(),
         Cell::default(),
+        Cell::default(),
     ];
     footer.extend([
         sums[0].into(),
@@ -144,8 +182,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     ]);
     footer.extend([Cell::default(), Cell::default(), sums[3].into()]);
     table.footer(footer);
-    session.out.table(&table)?;
-    check_expected(session, servers.len())
+    table
 }
 
 pub(super) async fn ping(session: &Session) -> anyhow::Result<()> {
@@ -204,6 +241,7 @@ pub(super) async fn info(session: &Session) -> anyhow::Result<()> {
     let time = |name: &str| Cell::time(GoTime::parse(text(varz, name)).unwrap_or_default());
     sheet.section("Process Details");
     sheet.row("Version", text(varz, "version"));
+    sheet.row("Build", build(varz));
     sheet.text("Git Commit", text(varz, "git_commit"));
     sheet.text("Go Version", text(varz, "go"));
     sheet.row("Start Time", time("start"));

@@ -281,7 +281,8 @@ async fn request_removal(session: &Session, name: &str) -> anyhow::Result<Value>
 /// `server cluster peer-remove`.
 pub(super) async fn remove_peer(session: &Session) -> anyhow::Result<()> {
     let name = session.args.require("name")?;
-    session.confirm(&format!("remove server {name} from the cluster"))?;
+    let what = format!("remove server {name} from the cluster");
+    crate::preview::confirm_lookup(session, &what, super::losses::of_server(session, name)).await?;
     let response = request_removal(session, name).await?;
     if session.out.json {
         return session.out.json(&response);

@@ -6,6 +6,7 @@ pub(crate) mod connections;
 mod downgrade;
 mod generate;
 mod list;
+mod losses;
 pub(crate) mod meta;
 mod replicas;
 pub(crate) mod report;
@@ -21,6 +22,7 @@ use serde_json::{Value, json};
 
 use crate::ids;
 use crate::input::prompt;
+use crate::preview;
 use crate::session::Session;
 use crate::view::{Cell, Sheet, outln};
 
@@ -38,7 +40,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "server account info" => account(session).await,
         "server account purge" => {
             let account = session.args.require("account")?;
-            session.confirm(&format!("remove all streams of account {account}"))?;
+            let what = format!("remove all streams of account {account}");
+            preview::confirm_lookup(session, &what, losses::of_account(session, account)).await?;
             let response = session
                 .api(&format!("ACCOUNT.PURGE.{account}"), &Value::Null)
                 .await?;

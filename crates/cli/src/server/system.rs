@@ -6,7 +6,9 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use crate::audit::archive::Archive;
+use crate::permissions::{self, Violation};
 use crate::session::Session;
+use crate::view::output::log;
 
 /// Minimum and maximum wait for the next response, once the first has arrived.
 const RESPONSE_GAP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
@@ -63,13 +65,26 @@ pub(crate) async fn gather_until(
     body: &Value,
     is_complete: impl Fn(&[Value]) -> bool,
 ) -> anyhow::Result<Vec<Value>> {
-    Ok(collect(session, subject, &serde_json::to_vec(body)?, is_complete)
-        .await?
-        .0)
+    match collect(session, subject, &serde_json::to_vec(body)?, is_complete).await {
+        Err(error) if error.is::<Violation>() => {
+            log(error);
+            Ok(Vec::new())
+        }
+        collected => Ok(collected?.0),
+    }
 }
 
 /// Returns the responses to a request, and their round-trip times.
 async fn collect(
+    session: &Session,
+    subject: &str,
+    body: &[u8],
+    is_complete: impl Fn(&[Value]) -> bool,
+) -> anyhow::Result<(Vec<Value>, Vec<Duration>)> {
+    permissions::publishing(subject, receive(session, subject, body, is_complete)).await?
+}
+
+async fn receive(
     session: &Session,
     subject: &str,
     body: &[u8],

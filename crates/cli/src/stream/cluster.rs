@@ -1,12 +1,14 @@
 //! `stream cluster`: manages stream replicas. A standalone server rejects these requests with its own error.
 
 use anyhow::bail;
+use natterjack_changes::Count;
 use serde_json::{Value, json};
 
 use super::{print, select_stream, validate_name};
 use crate::jetstream::balance::{self, Group};
 use crate::jetstream::{listing, step_down};
 use crate::monitoring::graph;
+use crate::preview;
 use crate::session::Session;
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -27,7 +29,19 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "stream cluster peer-remove" => {
             let peer = session.require_or_prompt("peer", "Replica to remove")?;
-            session.confirm(&format!("remove replica {peer} of stream {stream}"))?;
+            let lookup = async {
+                let messages = super::info(session, &stream).await?["state"]["messages"].as_u64();
+                Ok(format!(
+                    "deletes one copy of {}",
+                    Count::Exactly(messages.unwrap_or(0))
+                ))
+            };
+            preview::confirm_lookup(
+                session,
+                &format!("remove replica {peer} of stream {stream}"),
+                lookup,
+            )
+            .await?;
             let response = session
                 .api(&format!("STREAM.PEER.REMOVE.{stream}"), &json!({"peer": peer}))
                 .await?;

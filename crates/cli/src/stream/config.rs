@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use crate::input::args::Args;
@@ -227,32 +226,6 @@ fn source(text: &str) -> anyhow::Result<Value> {
     Ok(source)
 }
 
-/// Whether the limits in `config` would remove messages from a stream in `state`.
-pub(crate) fn removes_messages(state: &Value, config: &Value) -> bool {
-    let is_over = |key: &str, current: i64| {
-        config[key]
-            .as_i64()
-            .is_some_and(|limit| limit > 0 && current > limit)
-    };
-    let current = |key: &str| state[key].as_i64().unwrap_or(0);
-    let first = state["first_ts"]
-        .as_str()
-        .and_then(|time| GoTime::parse(time).ok())
-        .unwrap_or_default();
-    let age = if current("messages") == 0 {
-        0
-    } else {
-        values::now().0.saturating_sub(first.0)
-    };
-    is_over("max_msgs", current("messages"))
-        || is_over("max_bytes", current("bytes"))
-        || is_over("max_age", age)
-        || is_over(
-            "max_msgs_per_subject",
-            current("messages") - current("num_subjects") + 1,
-        )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -286,22 +259,12 @@ mod tests {
     }
 
     #[test]
-    fn sources_and_limits() {
+    fn sources() {
         assert_eq!(source("A").unwrap(), json!({"name": "A"}));
         assert_eq!(
             source(r#"{"name":"A","filter_subject":"b"}"#).unwrap()["filter_subject"],
             "b"
         );
         assert!(source("{}").is_err() && source("{").is_err());
-        let state =
-            json!({"messages": 6, "bytes": 100, "num_subjects": 6, "first_ts": "2020-01-01T00:00:00Z"});
-        for (config, removes) in [
-            (json!({"max_msgs": 5}), true),
-            (json!({"max_msgs": -1, "max_bytes": 100}), false),
-            (json!({"max_age": 1_000_000_000}), true),
-            (json!({"max_msgs_per_subject": 1}), false),
-        ] {
-            assert_eq!(removes_messages(&state, &config), removes, "{config}");
-        }
     }
 }

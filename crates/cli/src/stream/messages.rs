@@ -1,22 +1,16 @@
-//! Commands for stored messages: `stream get`, `rmm`, `view`, `subjects` and `gaps`.
+//! Commands for stored messages: `stream get`, `rmm`, `subjects` and `gaps`.
 
 use anyhow::bail;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use natterjack_client::Message;
-use natterjack_jsapi::GoTime;
+use natterjack_jsapi::errors::NO_MESSAGE_FOUND;
 use serde_json::{Map, Value, json};
 
 use super::select_stream;
-use crate::input::{prompt, values};
-use crate::jetstream::pull::{self, Pull, parse_metadata};
+use crate::input::values;
+use crate::jetstream::stored;
 use crate::messaging::payload;
+use crate::preview;
 use crate::session::Session;
-use crate::view::output::log;
 use crate::view::{Table, human, outln};
-
-/// Maximum page size of `stream view`, as in the official `nats` CLI.
-const PAGE_MAX: u64 = 25;
 
 /// The message sequence from the arguments or a prompt.
 fn sequence(session: &Session) -> anyhow::Result<u64> {
@@ -42,41 +36,32 @@ pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
         Some(subject) => json!({"last_by_subj": subject}),
         None => json!({"seq": sequence(session)?}),
     };
-    let mut response = session.api(&format!("STREAM.MSG.GET.{stream}"), &request).await?;
-    let message = response["message"].take();
+    let message = stored::get(session, &stream, &request)
+        .await?
+        .ok_or(NO_MESSAGE_FOUND)?;
     if session.out.json {
-        return session.out.json(&message);
+        return session.out.json(&message.to_json());
     }
-    let text = |name: &str| message[name].as_str().unwrap_or_default();
-    let time = GoTime::parse(text("time")).unwrap_or_default();
-    let age = human::duration(human::since(time, values::now()));
-    let subject = text("subject");
+    let age = human::duration(human::since(message.time, values::now()));
+    let subject = &message.subject;
     outln!(
         session,
         "Item: {stream}#{} received {} ({age}) on Subject {subject}\n",
-        message["seq"],
-        human::time(time)
+        message.seq,
+        human::time(message.time)
     )?;
-    let headers = STANDARD.decode(text("hdrs"))?;
-    let lines: Vec<String> = String::from_utf8_lossy(&headers)
-        .lines()
-        .skip(1)
-        .map(str::to_owned)
-        .collect();
-    if lines.iter().any(|line| !line.is_empty()) {
-        outln!(session, "Headers:")?;
-        for line in lines.iter().filter(|line| !line.is_empty()) {
-            outln!(session, "  {line}")?;
-        }
-        outln!(session, "")?;
+    let headers = payload::headers(message.as_received(&stream).headers.into_iter());
+    if !headers.is_empty() {
+        outln!(session, "Headers:\n  {}\n", headers.join("\n  "))?;
     }
-    payload::print(session, &STANDARD.decode(text("data"))?, subject, &stream).await
+    payload::print(session, &message.payload, subject, &stream).await
 }
 
 pub(super) async fn remove(session: &Session) -> anyhow::Result<()> {
     let stream = select_stream(session).await?;
     let seq = sequence(session)?;
-    session.confirm(&format!("delete message {seq} of stream {stream}"))?;
+    let what = format!("delete message {seq} of stream {stream}");
+    preview::confirm(session, &what, "deletes 1 message and overwrites its data")?;
     session
         .api(&format!("STREAM.MSG.DELETE.{stream}"), &json!({"seq": seq}))
         .await?;
@@ -180,67 +165,4 @@ pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
         table.row([first.into(), last.into(), (last - first + 1).into()]);
     }
     session.out.table(&table)
-}
-
-/// Prints a stored message with its sequence, subject and timestamp.
-async fn print(session: &Session, message: &Message) -> anyhow::Result<()> {
-    if session.out.json {
-        return payload::print_json(session, &message.into()).await;
-    }
-    let metadata = parse_metadata(message).unwrap_or_default();
-    let subject = message.subject();
-    if !session.args.is_on("raw") {
-        outln!(
-            session,
-            "[{}] Subject: {subject} Received: {}",
-            metadata.stream_seq,
-            human::time(metadata.time)
-        )?;
-        payload::print_headers(session, &message.into())?;
-    }
-    payload::print(session, message.payload(), &subject, &metadata.stream).await?;
-    if !session.args.is_on("raw") {
-        outln!(session, "")?;
-    }
-    Ok(())
-}
-
-pub(super) async fn view(session: &Session) -> anyhow::Result<()> {
-    let args = &session.args;
-    let stream = select_stream(session).await?;
-    let page = args.count("size")?.unwrap_or(10).clamp(1, PAGE_MAX);
-    let mut config = json!({"deliver_policy": "all"});
-    if let Some(seq) = args.count("id")? {
-        config = json!({"deliver_policy": "by_start_sequence", "opt_start_seq": seq.max(1)});
-    } else if let Some(time) = args.time("since")? {
-        config = json!({"deliver_policy": "by_start_time", "opt_start_time": time.to_string()});
-    }
-    pull::set_filters(&mut config, args.all("subject"));
-    let (consumer, mut pending) = pull::create_ephemeral(session, &stream, config).await?;
-    let mut pull = Pull::new(session, &stream, &consumer).await?;
-    while pending > 0 {
-        pull.request(page, None).await?;
-        let mut last_seq = None;
-        while let Some(message) = pull.next().await? {
-            let metadata = parse_metadata(&message).unwrap_or_default();
-            (pending, last_seq) = (metadata.pending, Some(metadata.stream_seq));
-            print(session, &message).await?;
-        }
-        session.out.flush()?;
-        let Some(last_seq) = last_seq.filter(|_| pending > 0) else {
-            break;
-        };
-        if !prompt::is_interactive() {
-            log(format_args!(
-                "{pending} more; the next page begins at --id {}",
-                last_seq.saturating_add(1)
-            ));
-            break;
-        }
-        if !prompt::confirm(&format!("{pending} more. Next page"), true)? {
-            break;
-        }
-    }
-    pull::delete_ephemeral(session, &stream, &consumer).await;
-    Ok(())
 }

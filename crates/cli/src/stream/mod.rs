@@ -6,8 +6,11 @@ pub(crate) mod config;
 pub(crate) mod messages;
 mod replay;
 pub(crate) mod report;
+pub(crate) mod restore;
 pub(crate) mod show;
 mod template;
+mod unpacked;
+mod view;
 
 use anyhow::bail;
 use natterjack_jsapi::stream::StreamInfo;
@@ -15,6 +18,8 @@ use serde_json::{Value, json};
 
 use crate::input::{fields, prompt};
 use crate::jetstream::listing::{self, Listing};
+use crate::permissions::Violation;
+use crate::preview;
 use crate::session::{Session, from_value, validate_name};
 
 use crate::view::{Cell, Table, human, outln};
@@ -34,13 +39,13 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream subjects" => messages::subjects(session).await,
         "stream get" => messages::get(session).await,
         "stream rmm" => messages::remove(session).await,
-        "stream view" => messages::view(session).await,
+        "stream view" => view::run(session).await,
         "stream gaps" => messages::gaps(session).await,
         "stream report" => report::run(session).await,
         "stream find" => report::find(session).await,
         "stream replay" => replay::run(session).await,
         "stream backup" => backup::save(session).await,
-        "stream restore" => backup::restore(session).await,
+        "stream restore" => restore::one(session).await,
         path if path.starts_with("stream template ") => template::run(session, path).await,
         path => cluster::run(session, path).await,
     }
@@ -146,8 +151,8 @@ async fn copy(session: &Session) -> anyhow::Result<()> {
 async fn edit(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let name = select_stream(session).await?;
-    let mut current = info(session, &name).await?;
-    let mut old = current["config"].take();
+    let current = info(session, &name).await?;
+    let mut old = current["config"].clone();
     fields::strip_server_metadata(&mut old);
     let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
@@ -156,20 +161,12 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     };
     new["name"] = name.as_str().into();
     config::apply(&mut new, args)?;
-    if !session.show_differences(&old, &new)? {
+    fields::check_keywords(&new)?;
+    if !preview::show_differences(session, &old, &new)? {
         return Ok(());
     }
-    if args.is_on("dry-run") {
-        bail!("nothing was changed because of --dry-run");
-    }
-    // Without a terminal, only an edit that may remove messages needs confirmation.
-    if config::removes_messages(&current["state"], &new) {
-        session.confirm(&format!(
-            "edit stream {name} and delete the messages beyond its new limits"
-        ))?;
-    } else if prompt::is_interactive() {
-        session.confirm(&format!("edit stream {name}"))?;
-    }
+    let impact = natterjack_changes::stream::edit(session, &current, &new).await?;
+    preview::confirm_edit(session, &format!("edit stream {name}"), &impact)?;
     let info = session.api(&format!("STREAM.UPDATE.{name}"), &new).await?;
     if !session.out.json {
         outln!(session, "Stream {name} was updated\n")?;
@@ -252,7 +249,7 @@ fn table(title: &str, streams: &mut [StreamInfo]) -> Table {
 
 async fn remove(session: &Session) -> anyhow::Result<()> {
     let name = select_stream(session).await?;
-    session.confirm(&format!("delete stream {name} with all its messages"))?;
+    preview::confirm_deletion(session, &format!("delete stream {name}"), &name).await?;
     session
         .api(&format!("STREAM.DELETE.{name}"), &Value::Null)
         .await?;
@@ -265,16 +262,22 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
     if args.given("seq") && args.given("keep") {
         bail!("--seq and --keep cannot be used together");
     }
-    session.confirm(&format!("purge stream {name}"))?;
     let mut request = json!({});
     for (flag, key) in [("seq", "seq"), ("keep", "keep")] {
         if let Some(number) = args.count(flag)? {
             request[key] = number.into();
         }
     }
-    if let Some(subject) = args.non_empty("subject") {
+    let mut what = format!("purge stream {name}");
+    if let Some(subject) = args.text("subject") {
+        // An unset shell variable must not widen the purge to all messages.
+        if !natterjack_subject::is_valid_subject(subject.as_bytes()) {
+            bail!("--subject {subject:?} is not a valid subject");
+        }
         request["filter"] = subject.into();
+        what = format!("purge {subject} from stream {name}");
     }
+    preview::confirm_lookup(session, &what, preview::purge(session, &name, &request)).await?;
     let response = session.api(&format!("STREAM.PURGE.{name}"), &request).await?;
     if !session.out.json {
         outln!(
@@ -283,16 +286,17 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
             human::plural(&response["purged"], "message")
         )?;
     }
-    print(session, info(session, &name).await?, true)
+    match info(session, &name).await {
+        // The purge has succeeded, also for a user who may not read the info.
+        Err(error) if error.is::<Violation>() => Ok(()),
+        info => print(session, info?, true),
+    }
 }
 
 async fn seal(session: &Session) -> anyhow::Result<()> {
     let name = select_stream(session).await?;
-    session.confirm(&format!(
-        "seal stream {name}, after which nothing can be added or removed"
-    ))?;
-    let mut config = info(session, &name).await?["config"].take();
-    config["sealed"] = true.into();
+    let current = info(session, &name).await?;
+    let config = preview::confirm_seal(session, &format!("seal stream {name}"), &current).await?;
     print(
         session,
         session.api(&format!("STREAM.UPDATE.{name}"), &config).await?,

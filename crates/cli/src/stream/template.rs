@@ -2,11 +2,14 @@
 //! Natterjack does.
 
 use anyhow::{Context as _, bail};
+use natterjack_changes::Count;
 use serde_json::{Value, json};
 
 use super::config;
+use crate::jetstream::listing;
+use crate::preview;
 use crate::session::{Session, from_value, validate_name};
-use crate::view::{Cell, Sheet, Table, outln};
+use crate::view::{Cell, Sheet, Table, human, outln};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     // Check for JetStream first: a server without templates has no responder, which would be reported as JetStream
@@ -30,7 +33,8 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "stream template rm" => {
             let name = validate_name(session.args.require("template")?)?;
-            session.confirm(&format!("delete template {name} with its streams"))?;
+            let what = format!("delete template {name} with its streams");
+            preview::confirm_lookup(session, &what, describe_deletion(session, name)).await?;
             session
                 .api(&format!("STREAM.TEMPLATE.DELETE.{name}"), &Value::Null)
                 .await
@@ -38,6 +42,27 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         _ => bail!("{path} is not implemented"),
     }
+}
+
+async fn describe_deletion(session: &Session, name: &str) -> anyhow::Result<String> {
+    let template = session
+        .api(&format!("STREAM.TEMPLATE.INFO.{name}"), &Value::Null)
+        .await?;
+    let names = template["streams"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let streams = listing::streams(session, None).await?.found;
+    let own: Vec<_> = streams
+        .iter()
+        .filter(|stream| names.iter().any(|name| *name == stream.config.name))
+        .collect();
+    let messages = Count::Exactly(own.iter().map(|stream| stream.state.messages).sum());
+    let bound = if own.len() < names.len() { "at least " } else { "" };
+    Ok(format!(
+        "deletes {} with {bound}{messages}",
+        human::plural(names.len(), "stream")
+    ))
 }
 
 async fn add(session: &Session) -> anyhow::Result<()> {

@@ -8,14 +8,7 @@ use crate::input::values::to_f64;
 
 /// Formats an integer with thousands separators.
 pub(crate) fn count(number: i128) -> String {
-    let digits = number.unsigned_abs().to_string();
-    let mut grouped = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            grouped.push(',');
-        }
-        grouped.push(digit);
-    }
+    let grouped = natterjack_changes::thousands(number.unsigned_abs());
     if number < 0 {
         format!("-{grouped}")
     } else {

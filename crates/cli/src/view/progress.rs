@@ -59,9 +59,19 @@ impl Progress {
         }
     }
 
+    /// Ends the bar of work that is complete. Its total may have been an estimate.
+    pub(crate) fn finish(mut self) {
+        if let Some(state) = &self.state {
+            self.total = state.lock().done;
+        }
+    }
+
     fn draw(&self, done: u64) -> String {
-        let total = self.total.max(done).max(1);
-        let filled = usize::try_from(u128::from(done) * WIDTH as u128 / u128::from(total)).unwrap_or(0);
+        let total = self.total.max(done);
+        let filled = (u128::from(done) * WIDTH as u128).checked_div(total.into());
+        let filled = filled
+            .and_then(|filled| usize::try_from(filled).ok())
+            .unwrap_or(WIDTH);
         let rate = to_f64(done) / self.started.elapsed().as_secs_f64().max(0.001);
         let (done, total, rate) = match self.unit {
             Unit::Bytes => (

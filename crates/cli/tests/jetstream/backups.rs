@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::support::Server;
-use crate::tool::{fails, json, ok};
+use crate::tool::{fails, json, ok, run};
 
 fn fill(server: &Server) {
     ok(server, "str add S --subjects 's.*' --max-age 1y --defaults");
@@ -38,6 +38,49 @@ fn a_stream_is_restored_from_its_backup() {
     ok(&server, "str rm S -f");
     ok(&server, &format!("account restore {target}-all"));
     check(&server);
+}
+
+#[test]
+fn the_restore_of_an_account_can_be_continued() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let restore = format!("backup restore account {}", dir.path().display());
+    for name in ["A", "B", "C", "D"] {
+        ok(&server, &format!("str add {name} --subjects {name} --defaults"));
+        ok(&server, &format!("pub -J {name} x --count 2"));
+    }
+    ok(&server, &format!("backup account {}", dir.path().display()));
+    // A remains, a client has created B anew, and the backup of C is damaged.
+    for line in [
+        "str rm B -f",
+        "str rm C -f",
+        "str rm D -f",
+        "str add B --subjects B --defaults",
+        "pub -J B y --count 3",
+    ] {
+        ok(&server, line);
+    }
+    let archive = dir.path().join("C/stream.arc.s2");
+    let intact = std::fs::read(&archive).unwrap();
+    std::fs::write(&archive, &intact[..intact.len() / 2]).unwrap();
+    let first = run(&server, &restore);
+    let lines: Vec<&str> = first.out.lines().collect();
+    let expected = [
+        "A: already there",
+        "another stream B exists",
+        "C: failed",
+        "D: restored 2 messages",
+    ];
+    assert!(
+        lines.len() == 4 && lines.iter().zip(expected).all(|(line, part)| line.contains(part)),
+        "{first:?}"
+    );
+    assert!(first.code == 1 && first.err.contains("2 failed"), "{first:?}");
+
+    std::fs::write(&archive, intact).unwrap();
+    ok(&server, "str rm B -f");
+    assert!(ok(&server, &restore).ends_with("2 streams restored, 2 already there\n"));
+    assert_eq!(json(&server, "str state C -j")["state"]["messages"], 2);
 }
 
 #[test]

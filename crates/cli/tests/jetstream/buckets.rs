@@ -1,5 +1,7 @@
 //! Key-value buckets and object stores.
 
+use base64::Engine as _;
+
 use crate::support::Server;
 use crate::tool::{command, fails, json, ok, said};
 
@@ -66,6 +68,53 @@ fn files_are_restored_whole() {
     assert!(fails(&server, "obj get O big").contains("not found"));
     ok(&server, "obj seal O -f");
     assert!(fails(&server, &format!("obj put O {} --name x", old.display())).contains("sealed"));
+}
+
+#[test]
+fn links_are_followed() {
+    let server = Server::start();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "content").unwrap();
+    ok(&server, "obj add A");
+    ok(&server, "obj add B");
+    for name in ["real", "gone"] {
+        ok(
+            &server,
+            &format!("obj put B {} --name {name}", file.path().display()),
+        );
+    }
+    ok(&server, "obj rm B gone -f");
+    for (name, bucket, target) in [
+        ("first", "B", "real"),
+        ("second", "A", "first"),
+        ("ping", "A", "pong"),
+        ("pong", "A", "ping"),
+        ("folder", "B", ""),
+        ("dangling", "B", "gone"),
+        ("elsewhere", "C", "real"),
+    ] {
+        let meta = serde_json::json!({"name": name, "size": 0, "options": {"link": {"bucket": bucket, "name": target}}});
+        let encoded = base64::engine::general_purpose::URL_SAFE.encode(name);
+        ok(
+            &server,
+            &format!("pub -J $O.A.M.{encoded} '{meta}' --no-templates"),
+        );
+    }
+    assert_eq!(ok(&server, "obj get A second -O -"), "content");
+    assert!(ok(&server, "obj info A first").contains("Link To: B > real"));
+    for (name, expected) in [
+        ("ping", "form a loop"),
+        ("folder", "link to the whole bucket \"B\""),
+        ("dangling", "object \"gone\" was not found in B"),
+        ("elsewhere", "bucket \"C\" was not found"),
+    ] {
+        let error = fails(
+            &server,
+            &format!("obj get A {name} -f -O {}", file.path().display()),
+        );
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(std::fs::read(&file).unwrap(), b"content");
 }
 
 #[test]

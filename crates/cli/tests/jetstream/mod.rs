@@ -5,4 +5,5 @@ mod buckets;
 mod consumers;
 mod moving;
 mod ordering;
+mod previews;
 mod streams;

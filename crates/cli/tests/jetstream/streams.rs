@@ -12,7 +12,15 @@ fn errors_reach_the_person() {
     );
     assert!(fails(&server, "str add ORDERS --subjects a --max-age soon").contains("'soon'"));
     assert!(fails(&server, "str add 'a b' --subjects a").contains("not a valid name"));
-    assert!(fails(&server, "str rm ORDERS").contains("--force"));
+    assert!(fails(&server, "str rm ORDERS").contains("stream not found"));
+    assert!(fails(&server, "kv get B a").contains("bucket \"B\" was not found"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, r#"{"name": "A", "retention": "LIMITS"}"#).unwrap();
+    let error = fails(&server, &format!("str add --config {}", file.path().display()));
+    assert!(
+        error.ends_with("retention is \"LIMITS\": expected one of limits, interest, workqueue\n"),
+        "{error}"
+    );
     assert!(fails(&server, "str add").contains("name of the stream is missing"));
     assert!(fails(&server, "pub -J nobody.listens x").contains("no stream listens"));
 }
@@ -25,9 +33,31 @@ fn an_edit_that_costs_messages_wants_force() {
     assert!(fails(&server, "str edit S --max-msgs 2").contains("--force"));
     ok(&server, "str edit S --max-msgs 5");
     let said = run(&server, "str edit S --max-msgs 4 --dry-run");
-    assert!(said.code == 1 && said.out.contains("+ max_msgs: 4"), "{said:?}");
+    assert!(
+        said.code == 1 && said.out.contains("+ max_msgs: 4") && said.err.contains("deletes 1 message"),
+        "{said:?}"
+    );
     ok(&server, "str edit S --max-msgs 2 -f");
     assert_eq!(json(&server, "str state S -j")["state"]["messages"], 2);
+}
+
+#[test]
+fn a_work_queue_is_viewed_without_a_consumer() {
+    let server = Server::start();
+    ok(
+        &server,
+        "str add W --subjects 'w.*' --retention work --no-allow-direct --defaults",
+    );
+    ok(&server, "pub -J w.{{Count}} job{{Count}} --count 4 -H K:v");
+    let page = run(&server, "str view W 3 --raw");
+    assert!(
+        page.out == "job1\njob2\njob3\n" && page.err.contains("--id 4"),
+        "{page:?}"
+    );
+    assert_eq!(ok(&server, "str view W --raw --subject w.2 --since 1h"), "job2\n");
+    assert!(ok(&server, "str view W --id 4").contains("K: v"));
+    assert!(fails(&server, "sub --stream W").contains("stream W is a work queue"));
+    assert_eq!(json(&server, "str state W -j")["state"]["messages"], 4);
 }
 
 #[test]

@@ -147,6 +147,7 @@ async fn survey(session: &Session, plan: &Plan, lists: bool) -> anyhow::Result<S
                 .status(format_args!("[{seq}] {time} {subject}: {reason}"))?;
         }
     }
+    progress.finish();
     if lists && survey.count > LISTED_MAX {
         session
             .out
@@ -163,6 +164,7 @@ async fn transfer(session: &Session, plan: &Plan, total: u64, tally: &mut Tally)
     loop {
         let batch = reader.batch().await?;
         if batch.is_empty() {
+            progress.finish();
             return transfer.finish(tally).await;
         }
         if !transfer.send_batch(&batch, tally).await? {
@@ -182,9 +184,18 @@ pub(super) async fn skip(session: &Session) -> anyhow::Result<()> {
     if super::settings::is_nats_server(session).await? {
         bail!("this server is nats-server, which blocks no keys");
     }
-    session.confirm(&format!(
-        "let consumer {stream} > {consumer} go on without {which}"
-    ))?;
+    let lookup = async {
+        let blocked = super::info(session, &stream, &consumer).await?["ordering"]["blocked"].as_u64();
+        let count = blocked
+            .unwrap_or(0)
+            .min(if body["seq"].is_u64() { 1 } else { u64::MAX });
+        Ok(format!(
+            "lets later messages overtake {}, which cannot be undone",
+            plural(count, "dead letter")
+        ))
+    };
+    let what = format!("let consumer {stream} > {consumer} go on without {which}");
+    crate::preview::confirm_lookup(session, &what, lookup).await?;
     let response = session
         .api(&format!("{UNBLOCK}.{stream}.{consumer}"), &body)
         .await?;

@@ -56,15 +56,18 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         ),
         _ => bail!("{path} is not implemented"),
     };
-    let result = match outcome.suite {
-        "connection" => connection(session, &mut outcome).await,
-        "message" => message(session, &mut outcome).await,
-        "request" => request(session, &mut outcome).await,
-        "credential" => credential(session, &mut outcome),
-        "server" => system::server(session, &mut outcome).await,
-        "meta" => system::meta(session, &mut outcome).await,
-        _ => jetstream::run(session, &mut outcome).await,
+    let check = async {
+        match outcome.suite {
+            "connection" => connection(session, &mut outcome).await,
+            "message" => message(session, &mut outcome).await,
+            "request" => request(session, &mut outcome).await,
+            "credential" => credential(session, &mut outcome),
+            "server" => system::server(session, &mut outcome).await,
+            "meta" => system::meta(session, &mut outcome).await,
+            _ => jetstream::run(session, &mut outcome).await,
+        }
     };
+    let result = crate::permissions::guard(path, Box::pin(check)).await;
     if let Err(error) = result {
         outcome.critical(format!("{error:#}"));
     }

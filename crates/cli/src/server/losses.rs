@@ -1,0 +1,50 @@
+//! What purging an account or removing a server deletes, as the servers report it to the system account.
+
+use std::collections::BTreeMap;
+
+use natterjack_changes::Count;
+use serde_json::{Value, json};
+
+use super::system::gather;
+use crate::session::Session;
+use crate::view::human::plural;
+
+const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
+
+pub(super) async fn of_account(session: &Session, account: &str) -> anyhow::Result<String> {
+    let responses = gather(session, JSZ, &json!({"account": account, "streams": true})).await?;
+    super::meta::warn_of_offline(&responses);
+    // Every replica reports its stream.
+    let mut streams: BTreeMap<&str, u64> = BTreeMap::new();
+    let accounts = responses
+        .iter()
+        .flat_map(|response| items(&response["data"]["account_details"]));
+    for stream in accounts.flat_map(|account| items(&account["stream_detail"])) {
+        let messages = streams
+            .entry(stream["name"].as_str().unwrap_or_default())
+            .or_default();
+        *messages = stream["state"]["messages"].as_u64().unwrap_or(0).max(*messages);
+    }
+    let messages = Count::Exactly(streams.values().sum());
+    Ok(format!(
+        "deletes {} with {messages}",
+        plural(streams.len(), "stream")
+    ))
+}
+
+pub(super) async fn of_server(session: &Session, name: &str) -> anyhow::Result<String> {
+    let responses = gather(session, JSZ, &json!({})).await?;
+    let is_named = |response: &&Value| response["server"]["name"] == name || response["server"]["id"] == name;
+    Ok(match responses.iter().find(is_named).map(|response| &response["data"]) {
+        Some(data) => format!(
+            "takes {} with {} off the server",
+            plural(data["streams"].as_u64().unwrap_or(0), "replica"),
+            Count::Exactly(data["messages"].as_u64().unwrap_or(0))
+        ),
+        None => "gives up the messages that no other server has; their number is unknown, since the server does not respond".to_owned(),
+    })
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}

@@ -1,0 +1,251 @@
+//! Restores a stream, or all streams of an account, from the directories that `backup` writes.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use natterjack_changes::Count;
+use natterjack_client::{Message, RequestError, Subscription};
+use natterjack_jsapi::errors::STREAM_NOT_FOUND;
+use natterjack_jsapi::stream::StreamState;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
+use super::{config, info, is_internal, print};
+use crate::input::fields;
+use crate::permissions::Violation;
+use crate::session::{NoJetStream, Session, from_value, is_api_error, parse_response, validate_name};
+use crate::view::output::log;
+use crate::view::progress::{Progress, Unit};
+use crate::view::{human, outln};
+
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Maximum wait for the server to finish a restore after the last chunk.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The times before the first and the further notices that the command is waiting.
+const NOTICE_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+
+/// A backup, with the command's flags applied.
+struct Backup {
+    name: String,
+    archive: PathBuf,
+    /// The body of `STREAM.RESTORE`.
+    request: Value,
+}
+
+impl Backup {
+    fn open(session: &Session, dir: &Path) -> anyhow::Result<Self> {
+        let args = &session.args;
+        let archive = find_archive(dir)?;
+        let meta = dir.join(META);
+        let text = std::fs::read(&meta).with_context(|| meta.display().to_string())?;
+        let manifest: Value =
+            serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
+        // The server gets only the configuration and state, not how the backup was made.
+        let mut request = json!({"config": manifest["config"], "state": manifest["state"]});
+        let name = validate_name(request["config"]["name"].as_str().unwrap_or_default())?.to_owned();
+        if let Some(file) = args.non_empty("config") {
+            request["config"] = fields::from_file(file)?;
+            if request["config"]["name"] != name.as_str() {
+                bail!("a stream cannot be renamed during a restore");
+            }
+        }
+        config::placement(&mut request["config"], args);
+        if let Some(replicas) = args.number("replicas")? {
+            request["config"]["num_replicas"] = replicas.into();
+        }
+        Ok(Self {
+            name,
+            archive,
+            request,
+        })
+    }
+
+    /// Begins the restore, and returns the subject for the archive.
+    async fn begin(&self, session: &Session) -> anyhow::Result<String> {
+        let response = session
+            .api(&format!("STREAM.RESTORE.{}", self.name), &self.request)
+            .await?;
+        let subject = response["deliver_subject"].as_str();
+        Ok(subject
+            .context("the server's response has no deliver subject")?
+            .to_owned())
+    }
+
+    async fn send(&self, session: &Session, subject: &str) -> anyhow::Result<()> {
+        let mut file = File::open(&self.archive).with_context(|| self.archive.display().to_string())?;
+        let progress = Progress::new(
+            session.args.is_on("progress"),
+            file.metadata()?.len(),
+            Unit::Bytes,
+        );
+        let client = session.client().await?;
+        let inbox = client.new_inbox();
+        let mut replies = client.subscribe(&inbox).await?;
+        let mut chunk = vec![0; client.max_payload().clamp(1, CHUNK_BYTES)];
+        while let length @ 1.. = file.read(&mut chunk)? {
+            client.publish_request(subject, &inbox, &chunk[..length]).await?;
+            let reply = timeout(IDLE_TIMEOUT.max(session.timeout), replies.next()).await;
+            check_reply(reply.context("the server stopped responding")?)?;
+            progress.add(length as u64);
+        }
+        progress.finish();
+        client.publish_request(subject, &inbox, b"").await?;
+        self.wait_for_end(&mut replies).await
+    }
+
+    async fn wait_for_end(&self, replies: &mut Subscription) -> anyhow::Result<()> {
+        let (started, mut delay) = (Instant::now(), NOTICE_DELAYS.0);
+        while started.elapsed() < RESTORE_TIMEOUT {
+            if let Ok(reply) = timeout(delay, replies.next()).await {
+                return check_reply(reply);
+            }
+            let (name, seconds) = (&self.name, started.elapsed().as_secs());
+            log(format_args!(
+                "The archive is sent; waiting for the server to store stream {name:?} ({seconds}s)"
+            ));
+            delay = NOTICE_DELAYS.1;
+        }
+        bail!("the server stopped responding")
+    }
+}
+
+fn check_reply(reply: Option<Message>) -> anyhow::Result<()> {
+    let reply = reply.context("the connection was lost")?;
+    check_status(&reply)?;
+    if reply.payload().starts_with(b"{") {
+        parse_response(reply.payload()).context("the restore failed")?;
+    } else if reply.payload().starts_with(b"-ERR") {
+        bail!("the restore failed: {}", String::from_utf8_lossy(reply.payload()));
+    }
+    Ok(())
+}
+
+fn find_archive(dir: &Path) -> anyhow::Result<PathBuf> {
+    let found: Vec<PathBuf> = [ARCHIVE, OLD_ARCHIVE]
+        .iter()
+        .map(|name| dir.join(name))
+        .filter(|path| path.is_file())
+        .collect();
+    match found.as_slice() {
+        [archive] => Ok(archive.clone()),
+        [] => bail!("{} does not contain a backup", dir.display()),
+        _ => bail!("{} contains both {ARCHIVE} and {OLD_ARCHIVE}", dir.display()),
+    }
+}
+
+/// `stream restore`.
+pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
+    let dir = session.args.require("file")?;
+    let backup = Backup::open(session, Path::new(dir))?;
+    let (name, subject) = (&backup.name, backup.begin(session).await?);
+    session.out.status(format_args!(
+        "Starting restore of Stream {name:?} from file {dir:?}\n"
+    ))?;
+    session.out.flush()?;
+    backup.send(session, &subject).await?;
+    if !session.out.json {
+        outln!(session, "Restored stream {name:?}\n")?;
+    }
+    print(session, info(session, name).await?, false)
+}
+
+/// `account restore`: restores the streams that do not exist yet, so that a run that has stopped can be repeated.
+pub(crate) async fn all(session: &Session) -> anyhow::Result<()> {
+    let dirs = stream_directories(Path::new(session.args.require("directory")?))?;
+    session.client().await?;
+    let (mut restored, mut failed) = (0, 0);
+    for dir in &dirs {
+        match restore_if_missing(session, dir).await {
+            Ok(is_new) => restored += usize::from(is_new),
+            Err(error) if affects_all(&error) => {
+                return Err(error.context(format!(
+                    "stopped at {}; run the command again to continue",
+                    dir.display()
+                )));
+            }
+            Err(error) => {
+                failed += 1;
+                session
+                    .out
+                    .status(format_args!("{}: failed: {error:#}", dir.display()))?;
+            }
+        }
+        session.out.flush()?;
+    }
+    let existing = dirs.len() - restored - failed;
+    let summary = format!(
+        "{} restored, {existing} already there",
+        human::plural(restored, "stream")
+    );
+    if failed > 0 {
+        bail!("{summary}, {failed} failed; run the command again to try those");
+    }
+    Ok(session.out.status(format_args!("{summary}"))?)
+}
+
+/// Whether the other streams would most likely fail in the same way.
+fn affects_all(error: &anyhow::Error) -> bool {
+    error.is::<RequestError>() || error.is::<NoJetStream>()
+}
+
+/// The backups in `source`, in the order of their restore.
+fn stream_directories(source: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(source).with_context(|| source.display().to_string())?;
+    let mut dirs: Vec<PathBuf> = entries
+        .map(|entry| entry.map(|e| e.path()))
+        .collect::<Result<_, _>>()?;
+    dirs.retain(|dir| dir.is_dir());
+    if dirs.is_empty() {
+        bail!(
+            "{} contains no directories with backups of streams",
+            source.display()
+        );
+    }
+    dirs.sort_unstable();
+    // Application streams come first: buckets and other internal streams may source from them.
+    dirs.sort_by_key(|path| {
+        path.file_name()
+            .is_some_and(|name| is_internal(&name.to_string_lossy()))
+    });
+    Ok(dirs)
+}
+
+/// Prints one line, and returns whether the stream was restored now.
+async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<bool> {
+    let backup = Backup::open(session, dir)?;
+    let (name, saved): (_, StreamState) = (&backup.name, from_value(&backup.request["state"])?);
+    match info(session, name).await {
+        Ok(info) => {
+            let current: StreamState = from_value(&info["state"])?;
+            let messages = Count::Exactly(current.messages);
+            if !continues(&current, &saved) {
+                bail!("another stream {name} exists, with {messages}; delete it to restore the backup");
+            }
+            session
+                .out
+                .status(format_args!("{name}: already there, with {messages}"))?;
+            return Ok(false);
+        }
+        Err(error) if is_api_error(&error, STREAM_NOT_FOUND.err_code) || error.is::<Violation>() => {}
+        Err(error) => return Err(error),
+    }
+    backup.send(session, &backup.begin(session).await?).await?;
+    if session.out.json {
+        print(session, info(session, name).await?, false)?;
+    }
+    let (messages, size) = (Count::Exactly(saved.messages), human::bytes(saved.bytes));
+    session
+        .out
+        .status(format_args!("{name}: restored {messages}, {size}"))?;
+    Ok(true)
+}
+
+/// Whether a stream can be the `saved` one, perhaps with later changes, rather than one that a client has created anew.
+fn continues(current: &StreamState, saved: &StreamState) -> bool {
+    let has_same_start = current.first_seq == saved.first_seq && current.messages > 0 && saved.messages > 0;
+    current.last_seq >= saved.last_seq && (!has_same_start || current.first_ts == saved.first_ts)
+}

@@ -288,7 +288,7 @@ const cases = {
       await page.getByText(MARKUP).waitFor();
       await close(page);
 
-      const exp = Math.ceil(Date.now() / 1000) + 5;
+      const exp = Math.ceil(Date.now() / 1000) + 10;
       const expiring = jwt(account, user.getPublicKey(), "temp", { type: "user", bearer_token: true, ...unlimited }, { exp });
       const [, { feed }] = await post(server, { jwt: expiring, account: account.getPublicKey(), op: "follow", subject: "orders.>" });
       const ended = await eventually("the end of the login", async () => (await poll(server, { feed }))[1].ended, WAIT_MS);

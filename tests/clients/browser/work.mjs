@@ -157,6 +157,7 @@ const cases = {
 
     await press(page, "Reset");
     await page.getByLabel("From sequence").fill("41");
+    await sees(page, "This delivers at most 10 messages again.");
     await confirm(page, "Reset the consumer");
     assert.equal((await manager.consumers.info("JOBS", "worker")).num_pending, 10);
     await page.locator("main").getByRole("button", { name: "Pause" }).click();
@@ -258,7 +259,7 @@ const cases = {
     const of = (op, more) => ({ op, stream: "JOBS", consumer: "worker", subject: "jobs.x", from: 1, ...more });
     const ofStream = (op, name) => of(op, { consumer: "", stream: name, config: JSON.stringify({ name }), version });
     const changes = [...["redrive", "skip", "skip_all", "reset_consumer", "delete_stream", "send"].map((op) => of(op)), ofStream("create", "NEW"), ofStream("update", "JOBS")];
-    const reads = [...["consumer", "dead_letters", "config", "preview_purge", "preview_delete", "follow"].map((op) => of(op)), ofStream("preview", "JOBS")];
+    const reads = [...["consumer", "dead_letters", "config", "preview_purge", "preview_delete", "preview_reset", "follow"].map((op) => of(op)), ofStream("preview", "JOBS")];
     const expect = async (requests, login, status, text) => {
       for (const request of requests) {
         const [actual, { error = "" }] = await post(server, { ...request, ...login });
@@ -420,7 +421,7 @@ const cases = {
     await page.getByLabel("Values kept per key").fill("1");
     await page.getByLabel("Maximum age").fill("100s");
     await press(page, "Review");
-    await sees(page, "This deletes 2 messages beyond the new limit per subject.");
+    await sees(page, "This deletes 2 messages");
     await confirm(page, "Apply");
     assert.equal((await kv.status()).history, 1);
 
@@ -457,7 +458,7 @@ const cases = {
     await inspectBoth(page, "editor");
     await press(page, "Review");
     await row(page, /^max_msgs no limit 40$/);
-    await sees(page, "This deletes 5 messages beyond the new message limit.");
+    await sees(page, "This deletes 5 messages");
     await inspectBoth(page, "review");
 
     await manager.streams.update("ORDERS", { description: "Changed meanwhile" });

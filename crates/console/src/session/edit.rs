@@ -1,4 +1,4 @@
-//! Creates and edits streams and consumers, and previews what an edit, a purge or a deletion would delete.
+//! Creates and edits streams and consumers, and previews what an edit, a purge, a reset or a deletion would delete.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -139,6 +139,15 @@ pub(super) async fn preview_delete(
     } else {
         consumer::delete(&Lookups::new(connection, request), &info).await
     };
+    Ok(impact.map_err(broken)?.to_json())
+}
+
+pub(super) async fn preview_reset(
+    connection: &mut Connection<impl Socket>,
+    request: &Request,
+) -> Result<Value, Failure> {
+    let info = info(connection, request).await?;
+    let impact = consumer::reset(&Lookups::new(connection, request), &info, request.from).await;
     Ok(impact.map_err(broken)?.to_json())
 }
 

@@ -39,6 +39,7 @@ pub async fn run(connection: &mut Connection<impl Socket>, request: &Request) ->
         Operation::Preview => edit::preview(connection, request).await,
         Operation::PreviewPurge => edit::preview_purge(connection, request).await,
         Operation::PreviewDelete => edit::preview_delete(connection, request).await,
+        Operation::PreviewReset => edit::preview_reset(connection, request).await,
         Operation::Create => edit::create(connection, request).await,
         Operation::Update => edit::update(connection, request).await,
         Operation::Send => actions::send(connection, request).await,

@@ -33,6 +33,8 @@ pub enum Operation {
     PreviewPurge,
     /// What deleting the consumer, or else the stream, would delete.
     PreviewDelete,
+    /// What resetting the consumer would repeat and skip.
+    PreviewReset,
     /// Publishes without waiting for a stream.
     Send,
     Publish,
@@ -200,6 +202,7 @@ impl Request {
             Operation::Consumer
             | Operation::DeadLetters
             | Operation::PauseConsumer
+            | Operation::PreviewReset
             | Operation::ResetConsumer
             | Operation::DeleteConsumer
             | Operation::Redrive
@@ -234,6 +237,7 @@ impl Request {
                 | Operation::Preview
                 | Operation::PreviewPurge
                 | Operation::PreviewDelete
+                | Operation::PreviewReset
         )
     }
 

@@ -5,7 +5,7 @@ import { tile } from "../chart.js";
 import { stateBadge } from "../columns.js";
 import { alertBox, deletion } from "../dialogs.js";
 import { button, facts, field, h, input, section, update } from "../dom.js";
-import { ago, count, exact, localTime, plural, rate, sentence } from "../format.js";
+import { ago, count, exact, localTime, rate, sentence } from "../format.js";
 import { formatted } from "../lib/json.js";
 import { action, afterLogin, call, editLink, outage } from "../login.js";
 import { messageItem } from "../payload.js";
@@ -42,20 +42,13 @@ export const deleteAction = (stream, { name }, ondeleted) => action(stream, "Del
 }));
 
 /** @type {(stream: Stream, consumer: Consumer) => import("../dialogs.js").Question} */
-function resetDialog(stream, { name, is_live, num_pending, num_ack_pending }) {
-  const skipped = h("p", { class: "impact warn", role: "status" });
-  function oninput() {
-    const most = Math.min(from.valueAsNumber - (stream.stored?.first_seq ?? 1), is_live ? num_pending + num_ack_pending : Infinity);
-    const fate = stream.config.retention === "interest" ? " The stream deletes those that no other consumer needs." : "";
-    update(skipped, most > 0 && `This skips at most ${plural(most, "unprocessed message")}.${fate}`);
-  }
-  const from = input({ type: "number", min: 1, placeholder: "the oldest unacknowledged", oninput });
-  return {
-    title: `Reset ${name}`, confirm: "Reset the consumer", isDestructive: true,
-    content: [h("p", {}, "Everything from this sequence on is delivered again. Delivery counts and blocked keys are forgotten."),
-      field("From sequence", from), skipped],
-    run: () => call(stream, "reset_consumer", { consumer: name, from: from.valueAsNumber || 0 }),
-  };
+function resetDialog(stream, { name }) {
+  const from = input({ type: "number", min: 1, placeholder: "the oldest unacknowledged" });
+  const send = (/** @type {string} */ op) => () => call(stream, op, { consumer: name, from: from.valueAsNumber || 0 });
+  return deletion({
+    title: `Reset ${name}`, confirm: "Reset the consumer", preview: send("preview_reset"), run: send("reset_consumer"),
+    fields: [h("p", {}, "The consumer goes on at this sequence, and forgets its delivery counts and blocked keys."), field("From sequence", from)],
+  });
 }
 
 /** @type {(stream: Stream, seq: number) => HTMLElement} */

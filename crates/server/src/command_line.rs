@@ -55,10 +55,7 @@ pub fn main(args: &[String]) -> ExitCode {
             log::flush();
             status
         }
-        Command::Check(flags) if flags.explains() => {
-            let text = ConfigSource::command_line(*flags).explain();
-            text.map_or_else(fail, |text| print_ok(&text))
-        }
+        Command::Check(flags) if flags.explains() => explain(*flags),
         Command::Check(flags) => check_file(*flags),
         Command::Version => print_version(args.first().map_or("", String::as_str)),
         Command::Help => print_ok(USAGE),
@@ -103,6 +100,16 @@ fn print_version(program: &str) -> ExitCode {
         print_stdout(&own);
     }
     ExitCode::SUCCESS
+}
+
+/// Lists the options also if the server would refuse them, since that helps to find the mistake.
+fn explain(flags: Flags) -> ExitCode {
+    let source = ConfigSource::command_line(flags);
+    let checked = source.explain().and_then(|text| {
+        print_stdout(&text);
+        source.settings()
+    });
+    checked.map_or_else(fail, |_| ExitCode::SUCCESS)
 }
 
 fn check_file(flags: Flags) -> ExitCode {

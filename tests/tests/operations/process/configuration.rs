@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
-use natterjack_tests::{Finished, Outcome, RawConnection, Server, eventually, finish, run, server_binary};
+use natterjack_tests::{
+    Finished, Outcome, RawConnection, Server, eventually, finish, is_original, run, server_binary,
+};
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -113,6 +115,23 @@ fn errors_of_includes_name_the_file_and_quote_nothing() -> Outcome {
                 );
             }
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_explained_value_that_the_server_would_refuse_is_an_error() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let (done, _) = checked(&[("main.conf", b"max_payload: \"2MB\"\n")], &["--explain-config"]).await?;
+        assert_eq!(done.status.code(), Some(1));
+        assert!(
+            done.stdout.contains("\"2MB\"") && done.stderr.contains("without quotes"),
+            "{}",
+            done.stderr
+        );
         Ok(())
     })
 }

@@ -14,6 +14,7 @@ const KNOWN: &[(&str, &str)] = &[
     ("template", "nats-server 2.15 has dropped templates"),
     ("CONSUMER.EXPLAIN", "our extension"),
     ("CONSUMER.UNBLOCK", "our extension"),
+    ("STREAM.EXPLAIN", "our extension"),
     ("STREAM.FILL", "our extension"),
     ("STREAM.REDRIVE", "our extension"),
     ("natterjack.", "nats-server does not read our metadata"),

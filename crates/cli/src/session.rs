@@ -114,7 +114,7 @@ impl Session {
             ));
         }
         let client = self.client().await?;
-        let request = client.request_with_headers(subject, headers, payload);
+        let request = Box::pin(client.request_with_headers(subject, headers, payload));
         let reply = permissions::publishing(subject, request).await??;
         if trace {
             log(format_args!(

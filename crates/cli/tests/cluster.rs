@@ -28,7 +28,7 @@ fn start_cluster() -> [Server; 3] {
 }
 
 /// Repeats `line` until it prints all of `parts`.
-fn until(server: &Server, line: &str, parts: &[&str]) -> Said {
+pub(crate) fn until(server: &Server, line: &str, parts: &[&str]) -> Said {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let said = run(server, &format!("{line} --timeout 2s"));

@@ -1,5 +1,6 @@
 //! `doctor` on a single server.
 
+use crate::cluster::until;
 use crate::support::Server;
 use crate::tool::{json, ok, run};
 
@@ -46,7 +47,12 @@ fn following_every_remedy_keeps_the_messages() {
     ok(&server, "pub -J jobs.b x --count 3");
     ok(&server, "con next JOBS pull --no-ack");
     ok(&server, "con pause JOBS pull 1h");
-    let said = run(&server, "doctor --json");
+    // A message must have waited for some seconds before its consumer counts as stalled.
+    let said = until(
+        &server,
+        "doctor --json",
+        &["no_subscriber", "max_ack_pending", "consumer_paused"],
+    );
     let findings: Vec<serde_json::Value> = serde_json::from_str(&said.out).unwrap();
     assert_eq!((said.code, findings.len()), (1, 3), "{said:?}");
     for finding in findings {
@@ -66,9 +72,13 @@ fn following_every_remedy_keeps_the_messages() {
 fn checks_that_the_user_may_not_run_are_skipped() {
     let user = "{user: joe, password: x, permissions: {publish: {deny: [\"$JS.>\"]}}}";
     let server = Server::configured(&format!("authorization {{ users: [{user}] }}"));
-    let all = ok(&server, "doctor --all --user joe --password x --timeout 1s");
-    assert!(
-        all.contains("skip paused consumers: this user may not use the JetStream API"),
-        "{all}"
-    );
+    let said = run(&server, "doctor --all --user joe --password x --timeout 1s");
+    for part in [
+        "skip paused consumers: this user may not use the JetStream API",
+        " 0 findings",
+        "Most checks could not run",
+    ] {
+        assert!(said.out.contains(part), "{part}: {said:?}");
+    }
+    assert_eq!(said.code, 1);
 }

@@ -16,9 +16,12 @@ pub enum Answer {
 }
 
 /// The last part of each path.
-pub const ENDPOINTS: [&str; 7] = [
+pub const ENDPOINTS: [&str; 10] = [
     "overview",
     "stream",
+    "server",
+    "capacity",
+    "closed",
     "servers",
     "streams",
     "consumers",
@@ -29,21 +32,35 @@ pub const ENDPOINTS: [&str; 7] = [
 /// Answers a request for one of [`ENDPOINTS`].
 ///
 /// # Errors
-/// A parameter is invalid, or names no stream.
+/// A parameter is invalid, or names no stream or server.
 pub fn answer(snapshot: &Snapshot, endpoint: &str, params: Params<'_>) -> Result<Answer, Failure> {
+    let finding = params("finding");
+    let has = |names: [&str; 4]| finding.as_ref().is_none_or(|id| snapshot.has_finding(id, names));
     match endpoint {
         "overview" => Ok(Answer::Json(overview(snapshot))),
         "stream" => stream(snapshot, params).map(Answer::Json),
-        "servers" => list(&snapshot.servers, params),
-        "streams" => list(&snapshot.streams, params),
-        "consumers" => list(&snapshot.consumers, params),
+        "server" => server(snapshot, params).map(Answer::Json),
+        "capacity" => list(&snapshot.capacity, params),
+        "closed" => list(&snapshot.closed_clients, params),
+        "servers" => list(
+            snapshot.servers.iter().filter(|row| has(["", "", "", &row.name])),
+            params,
+        ),
+        "streams" => list(
+            snapshot
+                .streams
+                .iter()
+                .filter(|row| has([&row.site, &row.account, &row.name, ""])),
+            params,
+        ),
+        "consumers" => list(snapshot.consumers.iter().filter(|row| has(row.key())), params),
         "clients" => list(&snapshot.clients, params),
         "links" => list(&snapshot.links, params),
         _ => Err(Failure::new(404, "There is no such page.")),
     }
 }
 
-fn list<R: Row>(rows: &[R], params: Params<'_>) -> Result<Answer, Failure> {
+fn list<'a, R: Row>(rows: impl IntoIterator<Item = &'a R>, params: Params<'_>) -> Result<Answer, Failure> {
     let selected = table::select(rows, params)?;
     match params("format").as_deref() {
         None | Some("json") => table::page(&selected, params).map(Answer::Json),
@@ -85,6 +102,13 @@ fn overview(snapshot: &Snapshot) -> Value {
             "bytes": states().map(|state| state.bytes).fold(0, u64::saturating_add),
         },
     })
+}
+
+fn server(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {
+    let name = params("name").unwrap_or_default();
+    let server = snapshot.servers.iter().find(|server| server.name == name);
+    let server = server.ok_or_else(|| Failure::new(404, format!("There is no server {name:?}.")))?;
+    Ok(json!({"server": server, "history": server.history}))
 }
 
 fn stream(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {

@@ -32,6 +32,8 @@ pub struct Wanted {
     pub max_payload: Option<usize>,
     /// Servers that sent no report last time. Followers report the consumers of streams that these lead.
     pub unreported: BTreeSet<String>,
+    /// Whether the collecting server has no charts yet, and needs the last hour.
+    pub needs_recording: bool,
 }
 
 impl Wanted {

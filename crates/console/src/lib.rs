@@ -6,6 +6,7 @@
 pub mod api;
 pub mod assets;
 pub mod exchange;
+pub mod recording;
 pub mod report;
 pub mod session;
 pub mod snapshot;

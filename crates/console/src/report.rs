@@ -3,10 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use natterjack_findings::Finding;
+use natterjack_findings::capacity::Usage;
+pub use natterjack_findings::consumer::Reason;
 use natterjack_jsapi::json::{self, GoFields};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::recording::Recording;
 
 /// Most streams in one report.
 pub const STREAMS_MAX: usize = 50_000;
@@ -14,6 +19,8 @@ pub const STREAMS_MAX: usize = 50_000;
 pub const CONSUMERS_MAX: usize = 50_000;
 /// Most clients in one report.
 pub const CLIENTS_MAX: usize = 10_000;
+/// Most closed clients in one report.
+pub const CLOSED_CLIENTS_MAX: usize = 100;
 /// Most links in one report.
 const LINKS_MAX: usize = 2_000;
 
@@ -44,16 +51,32 @@ report_types! {
         pub account_labels: BTreeMap<String, String>,
         pub replicas: Vec<Replica>,
         pub clients: Vec<Client>,
+        /// The latest clients to disconnect.
+        pub closed_clients: Vec<Client>,
         pub links: Vec<Link>,
         pub slow: Slow,
+        /// Absent in the reports of earlier versions.
+        pub findings: Option<Vec<Finding>>,
+        /// The accounts with limits or JetStream. In a cluster, one server reports them.
+        pub accounts: Vec<AccountUsage>,
+        /// Present if the collecting server has asked for it.
+        pub recording: Option<Recording>,
         /// Whether a limit or a deadline has cut the report short.
         pub is_partial: bool,
     }
 
+    pub struct AccountUsage {
+        pub name: String,
+        pub label: String,
+        pub usage: Vec<Usage>,
+    }
+
     /// From `/varz`.
     pub struct ServerInfo {
+        pub server_id: String,
         pub server_name: String,
         pub natterjack: String,
+        pub git_commit: String,
         pub cluster_name: String,
         pub domain: String,
         /// The error of `/healthz`; empty if the server is healthy.
@@ -65,6 +88,9 @@ report_types! {
         pub subscriptions: u64,
         pub in_client_msgs: u64,
         pub out_client_msgs: u64,
+        pub usage: Vec<Usage>,
+        /// The listeners that have a certificate, each with its end of validity.
+        pub certificates: Vec<(String, String)>,
     }
 
     /// The meta group as one member sees it.
@@ -167,6 +193,9 @@ report_types! {
         pub num_redelivered: u64,
         pub num_waiting: u64,
         pub paused: bool,
+        /// Since this server began to serve the consumer.
+        pub given_up: u64,
+        pub dead_letters: u64,
     }
 
     pub struct ConsumerConfig {
@@ -197,10 +226,17 @@ report_types! {
         pub version: String,
         pub ip: String,
         pub port: u16,
+        /// Empty for the global account.
+        pub account: String,
         /// The display name of the account.
         pub name_tag: String,
         pub authorized_user: String,
         pub start: String,
+        /// When and why it was closed.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub stop: String,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub reason: String,
         pub subscriptions: u64,
         pub pending_bytes: u64,
         pub in_msgs: u64,
@@ -223,20 +259,13 @@ report_types! {
     /// From `/slowz`.
     pub struct Slow {
         pub clients: Vec<SlowClient>,
-        pub closed_clients: Vec<SlowClient>,
         pub consumers: Vec<Stalled>,
     }
 
     pub struct SlowClient {
         pub cid: u64,
-        pub kind: String,
-        pub name: String,
-        pub ip: String,
-        #[serde(alias = "reason")]
         pub text: String,
         pub advice: String,
-        /// When it was closed.
-        pub stop: String,
     }
 
     pub struct Stalled {
@@ -247,10 +276,24 @@ report_types! {
         pub reasons: Vec<Reason>,
     }
 
-    pub struct Reason {
-        pub reason: String,
-        pub text: String,
-        pub advice: String,
+    /// One client in full, from `/connz`.
+    pub struct ClientDetails {
+        #[serde(flatten)]
+        pub client: Client,
+        pub rtt: String,
+        pub last_activity: String,
+        pub tls_version: String,
+        pub mqtt_client: String,
+        pub in_bytes: u64,
+        pub out_bytes: u64,
+        pub subscriptions_list_detail: Vec<Subscription>,
+    }
+
+    pub struct Subscription {
+        pub subject: String,
+        pub qgroup: String,
+        pub sid: String,
+        pub msgs: u64,
     }
 }
 

@@ -56,8 +56,11 @@ fn contains_all<R: Row>(row: &R, words: &[&str]) -> bool {
 
 /// The rows that match `params`, in the order that they ask for. A parameter with a column's name lists the texts that
 /// the column may have, separated by line feeds, which no name contains.
-pub(crate) fn select<'a, R: Row>(rows: &'a [R], params: Params<'_>) -> Result<Vec<&'a R>, Failure> {
-    let mut selected: Vec<&R> = rows.iter().collect();
+pub(crate) fn select<'a, R: Row>(
+    rows: impl IntoIterator<Item = &'a R>,
+    params: Params<'_>,
+) -> Result<Vec<&'a R>, Failure> {
+    let mut selected: Vec<&R> = rows.into_iter().collect();
     for (name, cell) in R::COLUMNS {
         if let Some(wanted) = params(name) {
             selected.retain(|row| {

@@ -1,6 +1,6 @@
 // The columns of the tables of servers, links, streams, consumers and clients.
 
-import { consumerHref, streamHref } from "./api.js";
+import { consumerHref, href, streamHref } from "./api.js";
 import { badge, h } from "./dom.js";
 import { UNKNOWN, age, ago, bytes, count, rate, sentence } from "./format.js";
 import { reasonTitle, stateOf } from "./sentences.js";
@@ -13,14 +13,20 @@ import { reasonTitle, stateOf } from "./sentences.js";
 export const stateBadge = (state) => badge(...stateOf(state));
 
 /** @param {string} text */
-const aside = (text) => text && h("span", { class: "aside" }, text);
+export const aside = (text) => text && h("span", { class: "aside" }, text);
+
+/** @param {string} name */
+export const serverLink = (name) => h("a", { href: href("server", { name }) }, name);
+
+/** @param {{natterjack: string, git_commit: string} | null} info */
+export const buildOf = (info) => (info ? `${info.natterjack} ${info.git_commit}`.trim() : UNKNOWN);
 
 /** @type {Column<import("./types.js").Server>[]} */
 export const SERVERS = [
-  { title: "Server", sort: "name", cell: (s) => [s.name, aside(s.is_meta_leader ? "meta leader" : "")] },
+  { title: "Server", sort: "name", cell: (s) => [serverLink(s.name), aside(s.is_meta_leader ? "meta leader" : "")] },
   { title: "State", sort: "state", cell: (s) => stateBadge(s.state) },
   { title: "Cluster", sort: "cluster", wide: true, cell: (s) => s.cluster || UNKNOWN },
-  { title: "Version", sort: "version", wide: true, cell: (s) => s.info?.natterjack ?? UNKNOWN },
+  { title: "Version", sort: "version", wide: true, cell: (s) => buildOf(s.info) },
   { title: "Clients", sort: "clients", number: true, cell: (s) => count(s.info?.connections) },
   { title: "Replicas", sort: "replicas", number: true, wide: true, cell: (s) => count(s.replicas) },
   { title: "In", sort: "in_rate", number: true, wide: true, cell: (s) => rate(s.in_rate) },
@@ -82,8 +88,8 @@ export function streamColumns(kind) {
 function explanation({ state, reasons, since }) {
   if (!reasons.length) return stateBadge(state);
   return [
-    badge(`stalled: ${reasonTitle(reasons[0].reason)}`, "warn"),
-    aside(`for ${age(since)}`),
+    badge(`${state}: ${reasonTitle(reasons[0].reason)}`, stateOf(state)[1]),
+    state === "stalled" && aside(`for ${age(since)}`),
     ...reasons.map(({ text, advice }) => h("p", { class: "why" }, sentence(text), " ", h("span", { class: "muted" }, sentence(advice)))),
   ];
 }
@@ -110,21 +116,54 @@ export const CONSUMERS = [
   { title: "Last delivery", sort: "last", number: true, wide: true, cell: (c) => ago(c.delivered.last_active) },
 ];
 
-export const CONSUMER_STATES = ["stalled", "offline", "unknown", "paused", "delivering", "idle"];
+export const CONSUMER_STATES = ["failing", "stalled", "offline", "unknown", "paused", "delivering", "idle"];
 
 /** @param {Consumer} c */
 export const consumerKey = (c) => JSON.stringify([c.site, c.account, c.stream, c.name]);
 
-/** @type {Column<import("./types.js").Client>[]} */
+/** @typedef {import("./types.js").Client} Client */
+
+/** @param {Client} c */
+export const addressOf = (c) => `${c.ip.includes(":") ? `[${c.ip}]` : c.ip}:${c.port}`;
+
+/** @param {Client} c */
+export const libraryOf = (c) => [c.type !== "nats" && c.type, c.lang, c.version].filter(Boolean).join(" ");
+
+/** @param {Client} c */
+export const clientKey = (c) => `${c.server} ${c.cid}`;
+
+/** @type {Column<Client>} */
+const CLIENT = {
+  title: "Client", sort: "name",
+  cell: (c) => [h("a", { href: href("client", { server: c.server, cid: c.cid }) }, c.name || `#${c.cid}`), aside(libraryOf(c))],
+};
+
+/** @type {Column<Client>[]} */
+export const CLOSED_CLIENTS = [
+  CLIENT,
+  { title: "Reason", sort: "reason", cell: (c) => c.reason },
+  { title: "Server", sort: "server", wide: true, cell: (c) => c.server },
+  { title: "Account", sort: "account", wide: true, cell: (c) => [c.name_tag, aside(c.authorized_user)] },
+  { title: "Address", sort: "ip", wide: true, cell: addressOf },
+  { title: "Closed", sort: "stop", number: true, cell: (c) => ago(c.stop) },
+];
+
+/** @type {Column<Client>[]} */
 export const CLIENTS = [
-  { title: "Client", sort: "name", cell: (c) => [c.name || `#${c.cid}`, aside([c.type !== "nats" && c.type, c.lang, c.version].filter(Boolean).join(" "))] },
+  CLIENT,
   { title: "State", sort: "state", cell: (c) => [stateBadge(c.slow ? "slow" : "ok"), c.slow && h("p", { class: "why" }, sentence(c.slow.text))] },
   { title: "Server", sort: "server", cell: (c) => c.server },
   { title: "Account", sort: "account", wide: true, cell: (c) => [c.name_tag, aside(c.authorized_user)] },
-  { title: "Address", sort: "ip", wide: true, cell: (c) => `${c.ip.includes(":") ? `[${c.ip}]` : c.ip}:${c.port}` },
+  { title: "Address", sort: "ip", wide: true, cell: addressOf },
   { title: "Subscriptions", sort: "subscriptions", number: true, wide: true, cell: (c) => count(c.subscriptions) },
   { title: "Backlog", sort: "pending_bytes", number: true, wide: true, cell: (c) => bytes(c.pending_bytes) },
   { title: "Published", sort: "in_msgs", number: true, wide: true, cell: (c) => count(c.in_msgs) },
   { title: "Received", sort: "out_msgs", number: true, wide: true, cell: (c) => count(c.out_msgs) },
   { title: "Connected", sort: "start", number: true, wide: true, cell: (c) => ago(c.start) },
 ];
+
+/** @param {import("./types.js").Link} l */
+export const linkKey = (l) => JSON.stringify([l.server, l.kind, l.remote, l.account]);
+
+/** @param {Stream} s */
+export const streamKey = (s) => JSON.stringify([s.site, s.account, s.name]);

@@ -4,11 +4,15 @@ import { get, href, messageOf } from "./api.js";
 import { h, update, visible } from "./dom.js";
 import { clock, count } from "./format.js";
 import { access, hasLogins, logOut } from "./login.js";
+import { accountPage } from "./pages/account.js";
+import { capacityPage } from "./pages/capacity.js";
+import { clientPage } from "./pages/client.js";
 import { consumerPage } from "./pages/consumer.js";
 import { editPage } from "./pages/editor.js";
 import { bucketsPage, clientsPage, consumersPage, objectStoresPage, serversPage, streamsPage } from "./pages/lists.js";
 import { livePage } from "./pages/live.js";
 import { overviewPage } from "./pages/overview.js";
+import { serverPage } from "./pages/server.js";
 import { streamPage } from "./pages/stream.js";
 import { headline } from "./sentences.js";
 
@@ -25,6 +29,7 @@ const SECTIONS = [
   ["buckets", "Buckets", bucketsPage],
   ["objects", "Object stores", objectStoresPage],
   ["clients", "Clients", clientsPage],
+  ["capacity", "Capacity", capacityPage],
   ["live", "Live", livePage],
 ];
 
@@ -33,6 +38,9 @@ const DETAILS = [
   ["stream", "streams", streamPage],
   ["consumer", "consumers", consumerPage],
   ["edit", "streams", editPage],
+  ["server", "servers", serverPage],
+  ["account", "capacity", accountPage],
+  ["client", "clients", clientPage],
 ];
 
 const byId = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -58,7 +66,7 @@ async function navigate() {
   const detail = DETAILS.find(([known]) => known === name);
   const parent = { keys: "buckets", bucket: "buckets", objects: "objects", consumer: "consumers" }[params.view ?? params.kind];
   [current, page] = detail ? [parent ?? detail[1], detail[2](params)] : [section[0], section[2](params)];
-  document.title = visible(`${detail ? params.name ?? params.stream ?? "New" : section[1]} – Natterjack`);
+  document.title = visible(`${detail ? params.name ?? params.stream ?? params.cid ?? "New" : section[1]} – Natterjack`);
   main.replaceChildren(page.element);
   byId("logout").hidden = !hasLogins();
   showNavigation();

@@ -1,6 +1,5 @@
-// The words for every state and finding.
+// The words for every state, and the titles of findings.
 
-import { href } from "./api.js";
 import { capitalize, plural } from "./format.js";
 
 /** @typedef {import("./types.js").Tone} Tone */
@@ -13,9 +12,11 @@ import { capitalize, plural } from "./format.js";
  */
 const REASONS = {
   behind: "falling behind",
-  dead_letters: "dead letters cannot be stored",
+  dead_letters: "dead letters",
+  dead_letters_stuck: "dead letters cannot be stored",
   delayed: "redelivery delayed",
   flow_control: "flow control unanswered",
+  given_up: "messages given up",
   held: "held back",
   keys_locked: "keys are locked",
   look_ahead: "look-ahead limit reached",
@@ -39,8 +40,10 @@ const STATES = {
   damaged: ["lost messages", "bad"],
   degraded: ["replica offline", "warn"],
   delivering: ["delivering", "good"],
+  failing: ["failing", "bad"],
   idle: ["up to date", "good"],
   leader: ["leader", "good"],
+  near_limit: ["near its limit", "warn"],
   no_leader: ["no leader", "bad"],
   offline: ["offline", "bad"],
   ok: ["healthy", "good"],
@@ -59,59 +62,26 @@ const STATES = {
 export const stateOf = (state) => STATES[state] ?? [state, "muted"];
 
 /**
- * For each problem: its tone, what to say about one and about several, and what that means.
- * @type {Record<string, [Tone, string, string, string]>}
+ * Names what a finding is about.
+ * @type {(scope: Finding["scope"], example: Finding["examples"][0]) => string}
  */
-const PROBLEMS = {
-  "server offline": ["bad", "is offline", "are offline", "Start it, or remove it from the cluster if it is gone for good."],
-  "server silent": ["bad", "did not answer", "did not answer",
-    "It is connected, but sent no report in time, so its clients and streams may be missing here. It is overloaded, or the system account does not reach it."],
-  "server outdated": ["warn", "runs an older version", "run an older version",
-    "It is running, but sends no report, so its clients and what only it stores are missing here. Upgrade it."],
-  "server unhealthy": ["bad", "is unhealthy", "are unhealthy", ""],
-  "server partial": ["warn", "sent an incomplete report", "sent an incomplete report",
-    "It has more clients, streams or consumers than a report holds, or some of its streams did not answer in time."],
-  "stream offline": ["bad", "is offline", "are offline", "All replicas are on offline servers. Nothing is stored or delivered until one returns."],
-  "stream no_leader": ["bad", "has no leader", "have no leader", "Nothing is stored or delivered until a majority of the replicas is online."],
-  "stream damaged": ["bad", "has lost messages", "have lost messages", "The server's log names the damaged files."],
-  "stream unknown": ["warn", "is in an unknown state", "are in an unknown state", "Only servers that sent no report have replicas."],
-  "stream degraded": ["warn", "has an offline replica", "have an offline replica", "Messages are still stored and delivered, with less redundancy."],
-  "stream behind": ["warn", "has a replica that is catching up", "have a replica that is catching up", "Wait for it before you stop another server."],
-  "stream source_failing": ["warn", "cannot copy from its source", "cannot copy from a source", ""],
-  "consumer offline": ["bad", "is offline", "are offline", "The stream has no leader, or the consumer's own server is offline."],
-  "consumer unknown": ["warn", "is in an unknown state", "are in an unknown state", "The server that delivers sent no report."],
-  "client slow": ["warn", "is slow", "are slow", ""],
-  "client closed": ["warn", "was closed for being slow", "were closed for being slow", ""],
-};
-
-/** @param {Finding} finding */
-const isStalled = ({ subject, problem }) => subject === "consumer" && !(`consumer ${problem}` in PROBLEMS);
+export const nameOf = (scope, { server, account, account_label, stream, consumer }) =>
+  ({ cluster: "", server, account: account_label ?? account, stream, consumer })[scope] ?? "";
 
 /**
- * Puts a finding into words. `list` is the address of the table with all its members, if there is one.
+ * Puts a finding into words.
  * @param {Finding} finding
- * @returns {{tone: Tone, title: string, text: string, list?: string}}
+ * @returns {{tone: Tone, title: string}}
  */
-export function describe(finding) {
-  const { subject, problem, count, examples } = finding;
-  if (subject === "meta") {
-    const text = "Streams cannot be created or changed until a majority of the servers is online.";
-    return { tone: "bad", title: "the meta group has no leader", text };
-  }
-  const who = count === 1 ? `${subject} ${examples[0].name}` : plural(count, subject);
-  if (isStalled(finding)) {
-    const title = `${who} ${count === 1 ? "is" : "are"} stalled: ${reasonTitle(problem)}`;
-    return { tone: "warn", title, text: "", list: href("consumers", { reason: problem }) };
-  }
-  const [tone, one, several, text] = PROBLEMS[`${subject} ${problem}`] ?? ["warn", problem, problem, ""];
-  const list = ["closed", "partial"].includes(problem) ? undefined : href(`${subject}s`, { state: problem });
-  return { tone, title: `${who} ${count === 1 ? one : several}`, text, list };
+export function describe({ scope, level, predicate: [one, several], count, examples: [first] }) {
+  const who = scope === "cluster" ? "the cluster" : `${scope} ${nameOf(scope, first)}`;
+  return { tone: level === "critical" ? "bad" : "warn", title: count === 1 ? `${who} ${one}` : `${plural(count, scope)} ${several}` };
 }
 
 const HEADLINE_PARTS = 4;
 
 /**
- * What is wrong, in one line: the most serious first, and all stalled consumers as one.
+ * What is wrong, in one line: the most serious first.
  * @param {import("./types.js").Overview} overview
  * @returns {{tone: Tone, text: string}}
  */
@@ -120,9 +90,7 @@ export function headline({ findings, totals }) {
     const all = [plural(totals.servers, "server"), plural(totals.streams, "stream"), plural(totals.consumers, "consumer")];
     return { tone: "good", text: `Everything is healthy: ${all.join(", ")}.` };
   }
-  const parts = findings.filter((finding) => !isStalled(finding)).map(describe);
-  const stalled = findings.filter(isStalled).reduce((sum, finding) => sum + finding.count, 0);
-  if (stalled) parts.push({ tone: "warn", title: `${plural(stalled, "consumer")} ${stalled === 1 ? "is" : "are"} stalled`, text: "" });
+  const parts = findings.map(describe);
   parts.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
   const titles = parts.map((part) => part.title);
   if (titles.length > HEADLINE_PARTS + 1) titles.push(plural(titles.splice(HEADLINE_PARTS).length, "more problem"));

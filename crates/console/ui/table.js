@@ -103,10 +103,10 @@ export function table({ endpoint, noun, heading, control, columns, key, states =
     // The answer to an earlier keystroke may arrive last.
     if (turn !== latest) return;
     if (page.error) return update(content, h("p", { class: "empty bad", role: "alert" }, messageOf(page.error)));
-    const isFiltered = params.q || params.state || params.reason;
+    const isFiltered = params.q || params.state || params.finding;
     const onsort = (/** @type {string} */ sort) => change({ sort });
     update(content,
-      params.reason && h("p", { class: "note", "data-key": "reason" }, `Only those stalled by ${params.reason}. `, button("Show all", () => change({ reason: "" }))),
+      params.finding && h("p", { class: "note", "data-key": "finding" }, `Only those with the finding ${params.finding}. `, button("Show all", () => change({ finding: "" }))),
       page.total ? grid({ caption: noun, columns, key, sort: params.sort, onsort }, page.rows)
         : h("p", { class: "empty" }, isFiltered ? `No ${noun} match, on any server that answered.` : `There are no ${noun}.`),
       page.total > 0 && pager(page, PAGE_ROWS, (offset) => change({ offset: String(offset) })));

@@ -6,10 +6,13 @@
 
 /**
  * @typedef {object} Finding A group of equal problems.
- * @property {"server" | "meta" | "stream" | "consumer" | "client"} subject
- * @property {string} problem
+ * @property {string} id The rule, which is also the heading in the manual.
+ * @property {"cluster" | "server" | "account" | "stream" | "consumer"} scope
+ * @property {"critical" | "warning"} level
+ * @property {[string, string]} predicate What to say about one subject, and about several.
+ * @property {string} advice
  * @property {number} count
- * @property {{name: string, site: string, account: string, stream: string, text: string, advice: string}[]} examples
+ * @property {{site: string, server?: string, account?: string, account_label?: string, stream?: string, consumer?: string, cause: string}[]} examples
  */
 
 /**
@@ -29,10 +32,25 @@
  * @property {string} cluster
  * @property {string} state
  * @property {boolean} is_meta_leader
- * @property {{natterjack: string, start: string, mem: number, cpu: number, connections: number} | null} info
+ * @property {{natterjack: string, git_commit: string, domain: string, health_error: string, start: string, mem: number, cpu: number,
+ *   connections: number, subscriptions: number, certificates: [string, string][]} | null} info
  * @property {number | null} replicas
  * @property {number | null} in_rate
  * @property {number | null} out_rate
+ */
+
+/**
+ * @typedef {object} Usage What a server or an account uses of one resource.
+ * @property {"server" | "account"} kind
+ * @property {string} name
+ * @property {string} label
+ * @property {string} site
+ * @property {string} resource
+ * @property {string} tier
+ * @property {string} state
+ * @property {number} used
+ * @property {number | null} limit
+ * @property {number | null} percent
  */
 
 /**
@@ -110,6 +128,8 @@
  * @property {number} pending_bytes
  * @property {number} in_msgs
  * @property {number} out_msgs
+ * @property {string} [stop] When it disconnected.
+ * @property {string} [reason] Why it did.
  * @property {{text: string} | null} slow
  */
 

@@ -4,6 +4,7 @@
 mod backlog;
 mod commit_waiters;
 mod dead_letters;
+pub(crate) mod findings;
 pub(crate) mod inbox;
 mod message_trace;
 pub(crate) mod outbox;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use natterjack_broker::account::Watcher;
 use natterjack_broker::router::sub::Sub;
+use natterjack_findings::{Finding, Subject};
 use natterjack_jetstream::ConsumerView;
 use natterjack_jetstream::consumer::{AckCounts, Reason};
 use natterjack_jetstream::meta::Assignment;
@@ -35,6 +37,7 @@ use tokio::sync::Notify;
 use self::requests::Query;
 use super::meta::ChangedConsumers;
 use backlog::Backlog;
+use findings::Activity;
 use inbox::{Inbox, Item, QueueLimits};
 use task::ConsumerGroupInfo;
 use task::offline::Failure;
@@ -76,6 +79,7 @@ pub struct Stream {
     pub consumer_groups: Mutex<Vec<ConsumerGroupInfo>>,
     pub(crate) inbox: Mailbox<Inbox>,
     pub(crate) backlog: Backlog,
+    pub activity: Arc<Activity>,
     /// Wakes the task when a background job of the stream's store has ended.
     pub(crate) job_ended: Notify,
     pub(crate) queue_limits: QueueLimits,
@@ -142,6 +146,7 @@ impl Stream {
             consumer_groups: Mutex::default(),
             inbox: Mailbox::with_backpressure(Backpressure::shedding(INBOX_BYTES)),
             backlog: Backlog::default(),
+            activity: Arc::default(),
             job_ended: Notify::new(),
             queue_limits,
             subs: Mutex::default(),
@@ -215,6 +220,7 @@ impl Stream {
 #[derive(Debug)]
 pub struct ConsumerStats {
     pub name: String,
+    pub is_ephemeral: bool,
     pub pending: u64,
     pub ack_pending: u64,
     pub redelivered: u64,
@@ -236,6 +242,13 @@ pub struct BackloggedConsumer {
 }
 
 impl Stream {
+    /// The findings about the consumers that this server serves. `subject` names this stream.
+    pub async fn consumer_findings(&self, subject: Subject) -> Vec<Finding> {
+        let subject = Box::new(subject);
+        let found = self.ask(|reply| Query::ConsumerFindings { subject, reply });
+        found.await.unwrap_or_default()
+    }
+
     /// Progress of the stream's mirror and sources.
     pub async fn source_infos(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
         let info = self.ask(Query::Info).await;

@@ -104,6 +104,10 @@ pub trait Effects {
     /// Reports, for logging, that a stream in `storage` rejected a message for lack of space.
     fn out_of_room(&mut self, _error: &ApiError, _storage: Storage) {}
 
+    /// Reports, for monitoring, that a published message or batch was rejected.
+    #[doc(hidden)]
+    fn refused(&mut self, _error: &ApiError) {}
+
     /// Accepts the waiting requests of a consumer that this server stops serving, to pass them to its successor.
     /// Returns them if they should end with a status instead.
     #[doc(hidden)]

@@ -138,6 +138,7 @@ pub(crate) fn recover(server: &Arc<Server>) -> Result<Listeners, StartError> {
             .map_err(|error| StartError::JetStream(error.into()))?;
     }
     tokio::spawn(monitor::healthz::limit_wait_for_links(Arc::clone(server)));
+    tokio::spawn(monitor::console::recorder::run(Arc::clone(server)));
     if let Some(mqtt) = mqtt::start(broker).map_err(StartError::listen)? {
         let _already_set = server.mqtt.set(mqtt);
     }

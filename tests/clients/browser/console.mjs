@@ -77,8 +77,8 @@ async function tourOfCluster([n1, , n3, , berlin]) {
     await (await jetstreamManager(till)).streams.add({ name: "SALES", subjects: ["sales"] });
     await jetstream(till).publish("sales", "sold in Berlin");
     await n3.kill();
-    await headline.getByText("Server n3 is offline · stream AUDIT is offline · 2 streams have an offline replica · 31 consumers are stalled").waitFor();
-    await page.locator("#findings li", { hasText: "30 consumers are stalled: no subscriber" }).waitFor();
+    await headline.getByText("Stream AUDIT is unavailable · server n3 is offline · 2 streams have an offline replica · consumer shipping has a backlog that nobody pulls · 30 consumers have no subscriber").waitFor();
+    await page.locator("#findings li", { hasText: "30 consumers have no subscriber" }).waitFor();
     await page.locator(".tile", { hasText: "Writes to streams" }).locator("polyline").first().waitFor({ state: "attached" });
     await eventually("five findings, one dead server, and all links in the picture", async () => {
       const parts = ["#findings li", ".node.bad", "line.route", "line.gateway", "line.leaf"];
@@ -86,7 +86,7 @@ async function tourOfCluster([n1, , n3, , berlin]) {
     }, WAIT_MS);
     await inspect(page, "overview");
 
-    await follow(page, "and 25 more");
+    await follow(page, "and 20 more");
     await page.getByText("1–25 of 30").waitFor();
     await press(page, "Next");
     await page.getByText("26–30 of 30").waitFor();

@@ -32,6 +32,7 @@ const CALLS: &[Call] = &[
     call("STREAM.NAMES", "StreamList", "{}", 1),
     call("STREAM.LIST", "StreamList", "{}", 1),
     call("STREAM.INFO.{S}", "StreamInfoRequest", r#"{"subjects_filter":">","deleted_details":true}"#, 4),
+    call("STREAM.EXPLAIN.{S}", "StreamInfoRequest", "{}", 1),
     call("STREAM.DELETE.{S}", "", "", 1),
     call("STREAM.PURGE.{S}", "Purge", "{}", 8),
     call("STREAM.FILL.{S}", "Fill", r#"{"after":4,"last_seq":9}"#, 1),

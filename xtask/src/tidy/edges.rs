@@ -21,6 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/ordering", &["jsapi", "store", "subject"]),
     ("crates/changes", &["jsapi", "subject"]),
     ("crates/cron", &["jsapi"]),
+    ("crates/findings", &["jsapi"]),
     ("crates/formats", &["jsapi"]),
     (
         "crates/jetstream",
@@ -36,7 +37,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &["jsapi", "subject", "store", "jetstream", "raft", "runtime"],
     ),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
-    ("crates/console", &["changes", "jsapi", "subject"]),
+    ("crates/console", &["changes", "findings", "jsapi", "subject"]),
     ("crates/net", &["proto", "jsapi", "auth", "config", "tls"]),
     (
         "crates/broker",
@@ -57,6 +58,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/jetstream-server",
         &[
+            "findings",
             "peers",
             "broker",
             "net",
@@ -79,6 +81,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "peers",
             "frontend",
             "console",
+            "findings",
             "features",
             "broker",
             "net",
@@ -96,7 +99,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/cli",
         &[
-            "changes", "client", "features", "formats", "jsapi", "auth", "config", "subject",
+            "changes", "client", "features", "findings", "formats", "jsapi", "auth", "config", "subject",
         ],
     ),
     ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),

@@ -17,7 +17,7 @@ struct Extension {
     needs: &'static [&'static str],
 }
 
-const EXTENSIONS: [Extension; 12] = [
+const EXTENSIONS: [Extension; 14] = [
     // A template's streams are named after the subjects that are published to later.
     Extension {
         tail: "STREAM.TEMPLATE.CREATE.*",
@@ -43,6 +43,11 @@ const EXTENSIONS: [Extension; 12] = [
         tail: "CONSUMER.EXPLAIN.*.*",
         name: "EXPLAIN",
         needs: &["CONSUMER.INFO.*.*"],
+    },
+    Extension {
+        tail: "STREAM.EXPLAIN.*",
+        name: "EXPLAIN",
+        needs: &["STREAM.INFO.*"],
     },
     // Like a restore, it stores messages with any subject, sequence and time.
     Extension {
@@ -75,6 +80,16 @@ const EXTENSIONS: [Extension; 12] = [
         tail: "SERVER.*.SLOWZ",
         name: "SLOWZ",
         needs: &["SERVER.*.CONNZ", "SERVER.*.JSZ"],
+    },
+    Extension {
+        tail: "SERVER.*.FINDINGZ",
+        name: "FINDINGZ",
+        needs: &[
+            "SERVER.*.CONNZ",
+            "SERVER.*.HEALTHZ",
+            "SERVER.*.JSZ",
+            "SERVER.*.VARZ",
+        ],
     },
     Extension {
         tail: "SERVER.*.CONSOLE",

@@ -185,6 +185,8 @@ fn a_deny_entry_covers_the_extensions_near_it() {
         ("$JS.API.STREAM.NAMES", "$JS.API.STREAM.TEMPLATE.NAMES"),
         ("$JS.API.CONSUMER.INFO.S.c", "$JS.API.CONSUMER.EXPLAIN.S.c"),
         ("$SYS.REQ.SERVER.*.CONNZ", "$SYS.REQ.SERVER.PING.SLOWZ"),
+        ("$SYS.REQ.SERVER.*.JSZ", "$SYS.REQ.SERVER.PING.FINDINGZ"),
+        ("$JS.API.STREAM.INFO.S", "$JS.API.STREAM.EXPLAIN.S"),
         ("$SYS.REQ.SERVER.PING.JSZ", "$SYS.REQ.SERVER.PING.CONSOLE"),
     ] {
         let (lists, unrelated) = (rules(&[], &[denied]), rules(&[], &["$JS.API.CONSUMER.INFO.S.d"]));

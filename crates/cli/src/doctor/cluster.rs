@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use natterjack_jsapi::cluster::ClusterInfo;
+use natterjack_findings::replicas::down_servers;
 
-use super::remedy::{Inspect, Remedy};
+use super::remedy::Remedy;
 use super::snapshot::{JetStream, Snapshot, Source};
 use super::{Check, Finding, Level};
-use crate::jetstream::listing::{describe_down, down_servers};
+
 use crate::server::meta::MetaGroup;
 
 const NO_LEADER_EFFECT: &str = "streams and consumers cannot be listed, created or changed";
@@ -38,7 +38,7 @@ fn without_leader(group: &MetaGroup) -> Finding {
     Finding::new(format!("cluster {}", group.cluster.name), cause)
 }
 
-fn meta_leader(snapshot: &Snapshot) -> Vec<Finding> {
+pub(super) fn meta_leader(snapshot: &Snapshot) -> Vec<Finding> {
     if matches!(snapshot.jetstream, JetStream::NoMetaLeader) {
         let cause = format!(
             "it has no meta leader, because it has lost its quorum or is electing one; {NO_LEADER_EFFECT}"
@@ -56,7 +56,7 @@ fn meta_leader(snapshot: &Snapshot) -> Vec<Finding> {
 }
 
 /// The system account knows the meta group's members. Other users see the servers of their streams and consumers.
-fn offline_servers(snapshot: &Snapshot) -> Vec<Finding> {
+pub(super) fn offline_servers(snapshot: &Snapshot) -> Vec<Finding> {
     let mut causes: BTreeMap<&str, &str> = BTreeMap::new();
     for group in &snapshot.meta {
         causes.extend(group.offline().into_iter().map(|name| (name, "offline")));
@@ -106,48 +106,13 @@ fn offline_servers(snapshot: &Snapshot) -> Vec<Finding> {
     findings
 }
 
-/// Describes the offline replicas of a group that has a leader.
-pub(super) fn offline_replicas(group: &ClusterInfo) -> Option<String> {
-    let down = down_servers(group);
-    let (members, online) = (group.replicas.len() + 1, group.replicas.len() + 1 - down.len());
-    let outlook = match online {
-        _ if down.is_empty() => return None,
-        _ if online * 2 <= members => "it cannot store anything without a majority of its replicas",
-        _ if (online - 1) * 2 <= members => "another failure would stop it",
-        _ => "it tolerates fewer failures",
-    };
-    Some(format!("{}; {outlook}", describe_down(&down)))
-}
-
-pub(super) const CHECKS: &[Check] = &[
-    Check {
-        name: "JetStream",
-        level: Level::Problem,
-        source: Source::JetStream,
-        remedy: Remedy::manual(
-            "JetStream needs -js or a jetstream block on the server, and `jetstream: enabled` in a named account. If it \
+pub(super) const CHECKS: &[Check] = &[Check {
+    name: "JetStream",
+    level: Level::Problem,
+    source: Source::JetStream,
+    remedy: Remedy::manual(
+        "JetStream needs -js or a jetstream block on the server, and `jetstream: enabled` in a named account. If it \
              has both, see the server's log.",
-        ),
-        find: jetstream,
-    },
-    Check {
-        name: "meta leader",
-        level: Level::Problem,
-        source: Source::JetStream,
-        remedy: Remedy::inspect(
-            "Bring a majority of the servers back online, or restore the network between them.",
-            Inspect::Cluster,
-        ),
-        find: meta_leader,
-    },
-    Check {
-        name: "offline servers",
-        level: Level::Problem,
-        source: Source::Membership,
-        remedy: Remedy::inspect(
-            "Start the server again, or restore its network. Its replicas catch up by themselves.",
-            Inspect::Cluster,
-        ),
-        find: offline_servers,
-    },
-];
+    ),
+    find: jetstream,
+}];

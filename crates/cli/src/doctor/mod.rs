@@ -1,13 +1,14 @@
 //! `doctor`: finds current and impending problems, and prints the cause and a remedy for each. Read-only.
 //!
 //! `snapshot` collects the data and records what it could not get. The checks are pure functions of the snapshot, and a
-//! check passes only if its data is complete.
+//! check passes only if its data is complete. Those that the console and the alerts share are in `natterjack-findings`.
 
 mod cluster;
 mod consumers;
 mod remedy;
 mod report;
 mod server;
+mod shared;
 mod snapshot;
 mod streams;
 
@@ -68,11 +69,11 @@ enum Level {
     Hint,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Check {
     name: &'static str,
     level: Level,
-    /// The data that `find` inspects.
+    /// The data that the check inspects.
     source: Source,
     remedy: Remedy,
     find: fn(&Snapshot) -> Vec<Finding>,
@@ -81,7 +82,11 @@ struct Check {
 /// The result of one check.
 #[derive(Debug)]
 struct Outcome<'a> {
-    check: &'static Check,
+    name: &'static str,
+    level: Level,
+    remedy: Remedy,
+    /// The id of its rule, if it is a shared one.
+    rule: Option<&'static str>,
     findings: Vec<Finding>,
     gap: Option<&'a Gap>,
 }
@@ -89,35 +94,43 @@ struct Outcome<'a> {
 impl Outcome<'_> {
     /// The findings that set the exit code.
     fn problems(&self) -> &[Finding] {
-        match self.check.level {
+        match self.level {
             Level::Problem => &self.findings,
             Level::Hint => &[],
         }
     }
+
+    const fn is_skipped(&self) -> bool {
+        self.findings.is_empty() && matches!(self.gap, Some(Gap::Missing(_)))
+    }
 }
 
-/// All checks, with causes before their effects.
-fn checks() -> impl Iterator<Item = &'static Check> {
-    [
-        cluster::CHECKS,
-        server::CHECKS,
-        streams::CHECKS,
-        consumers::CHECKS,
-    ]
-    .into_iter()
-    .flatten()
-}
-
+/// Runs all checks, with causes before their effects.
 fn examine(snapshot: &Snapshot) -> Vec<Outcome<'_>> {
-    let outcome = |check: &'static Check| Outcome {
-        check,
+    let outcome = |check: &Check| Outcome {
+        name: check.name,
+        level: check.level,
+        remedy: check.remedy,
+        rule: None,
         findings: (check.find)(snapshot),
         gap: snapshot.gaps.get(&check.source),
     };
-    checks().map(outcome).collect()
+    let first = cluster::CHECKS.iter().map(outcome);
+    let last = [server::CHECKS, streams::CHECKS, consumers::CHECKS]
+        .into_iter()
+        .flatten();
+    first
+        .chain(shared::examine(snapshot))
+        .chain(last.map(outcome))
+        .collect()
 }
 
-/// Runs all checks.
+/// Whether so few checks could run that the absence of findings means little.
+fn is_inconclusive(outcomes: &[Outcome<'_>]) -> bool {
+    outcomes.iter().filter(|outcome| outcome.is_skipped()).count() * 2 > outcomes.len()
+}
+
+/// Prints the report.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
     let snapshot = Box::pin(Snapshot::collect(session)).await?;
     let outcomes = examine(&snapshot);
@@ -133,7 +146,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
         session.out.bytes(report.render().as_bytes())?;
     }
     let is_healthy = outcomes.iter().all(|outcome| outcome.problems().is_empty());
-    Ok(if is_healthy {
+    Ok(if is_healthy && !is_inconclusive(&outcomes) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -2,7 +2,7 @@
 //! with a statement of what it changes. None consumes, acknowledges or deletes messages.
 
 /// What to do about a finding.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Remedy {
     pub(super) advice: &'static str,
     pub(super) command: Command,
@@ -174,7 +174,7 @@ mod tests {
     use std::os::unix::ffi::OsStringExt as _;
 
     use super::*;
-    use crate::doctor::Source;
+    use crate::doctor::Snapshot;
     use crate::input::args::Args;
 
     /// The arguments that the CLI receives when a shell runs `command`.
@@ -221,13 +221,10 @@ mod tests {
 
     #[test]
     fn every_remedy_parses_and_inspections_only_read() {
-        for check in crate::doctor::checks() {
+        for check in crate::doctor::examine(&Snapshot::default()) {
             let names = ["S".to_owned(), "C".to_owned()];
-            let count = if matches!(check.source, Source::Consumers | Source::ConsumerSettings) {
-                2
-            } else {
-                1
-            };
+            let template = check.remedy.command.template().unwrap_or_default();
+            let count = 1 + usize::from(template.starts_with("consumer") && !template.contains("report"));
             let Some(line) = check.remedy.command.line(&names[..count]) else {
                 continue;
             };

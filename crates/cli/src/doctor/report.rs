@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::snapshot::Gap;
-use super::{Check, Finding, Level, Outcome};
+use super::{Finding, Level, Outcome, is_inconclusive};
 use crate::view::human::{first_few, plural, printable};
 use crate::view::output::colorize;
 
@@ -25,7 +25,7 @@ pub(super) struct Report<'a> {
 
 /// The status of a check, with its color.
 fn status(outcome: &Outcome<'_>) -> (&'static str, &'static str) {
-    match (outcome.findings.is_empty(), outcome.check.level, outcome.gap) {
+    match (outcome.findings.is_empty(), outcome.level, outcome.gap) {
         (false, Level::Problem, _) => ("warn", "yellow"),
         (false, Level::Hint, _) => ("hint", "cyan"),
         (true, _, Some(Gap::Missing(_))) => ("skip", "magenta"),
@@ -48,8 +48,8 @@ impl Report<'_> {
     }
 
     /// The login that the remedy's command needs, if it is not the current one.
-    fn login(&self, check: &Check, finding: &Finding) -> Option<String> {
-        if check.remedy.command.needs_system_user() {
+    fn login(&self, outcome: &Outcome<'_>, finding: &Finding) -> Option<String> {
+        if outcome.remedy.command.needs_system_user() {
             return (!self.is_system_user).then(|| "as a system account user".to_owned());
         }
         (!finding.account.is_empty()).then(|| format!("as a user of account {}", printable(&finding.account)))
@@ -68,13 +68,17 @@ impl Report<'_> {
         }
         let line =
             |((what, reason), count)| format!("{} {what}: {}", plural(count, "check"), printable(reason));
-        counts.into_iter().map(line).collect()
+        let mut lines: Vec<String> = counts.into_iter().map(line).collect();
+        if is_inconclusive(self.outcomes) {
+            lines.push("Most checks could not run, so problems may have been missed.".to_owned());
+        }
+        lines
     }
 
     pub(super) fn render(&self) -> String {
         let mut lines = Vec::new();
         for outcome in self.shown() {
-            let ((status, color), name) = (status(outcome), outcome.check.name);
+            let ((status, color), name) = (status(outcome), outcome.name);
             let status = colorize(&format!("{status:<4}"), color);
             lines.push(match (outcome.findings.len(), gap_reason(outcome)) {
                 (0, Some(reason)) => format!("{status} {name}: {}", printable(reason)),
@@ -97,9 +101,9 @@ impl Report<'_> {
     }
 
     /// The causes of a check's findings, the most frequent first, and the remedy for the first one.
-    fn details(&self, Outcome { check, findings, .. }: &Outcome<'_>) -> Vec<String> {
+    fn details(&self, outcome: &Outcome<'_>) -> Vec<String> {
         let mut by_cause: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
-        for finding in findings {
+        for finding in &outcome.findings {
             by_cause.entry(&finding.cause).or_default().push(finding);
         }
         let mut groups: Vec<_> = by_cause.into_iter().collect();
@@ -116,11 +120,11 @@ impl Report<'_> {
         if hidden > 0 {
             lines.push(format!("and {hidden} more; --json lists them all"));
         }
-        let command = check.remedy.command;
-        lines.push(check.remedy.advice.to_owned());
+        let command = outcome.remedy.command;
+        lines.push(outcome.remedy.advice.to_owned());
         if let Some(line) = command.line(&first.names) {
             let effect = command.effect().unwrap_or("only reads");
-            lines.push(match self.login(check, first) {
+            lines.push(match self.login(outcome, first) {
                 Some(login) => format!("Run {login}, this command {effect}:"),
                 None => format!("This command {effect}:"),
             });
@@ -133,24 +137,24 @@ impl Report<'_> {
     pub(super) fn to_json(&self) -> Value {
         let mut objects = Vec::new();
         for outcome in self.shown() {
-            let (check, (status, _)) = (outcome.check, status(outcome));
+            let (status, _) = status(outcome);
             if outcome.findings.is_empty() {
                 let cause = gap_reason(outcome).unwrap_or_default();
                 objects.push(
-                    json!({"check": check.name, "status": status, "subject": "", "cause": cause, "mend": ""}),
+                    json!({"check": outcome.name, "status": status, "subject": "", "cause": cause, "mend": ""}),
                 );
             }
             for finding in &outcome.findings {
-                let command = check.remedy.command;
+                let command = outcome.remedy.command;
                 // `mend` is the released key. It names the effect too, for programs that show nothing else.
                 let mend = match (command.line(&finding.names), command.effect()) {
                     (Some(line), Some(effect)) => format!("{line}   # {effect}"),
                     (line, _) => line.unwrap_or_default(),
                 };
                 objects.push(json!({
-                    "check": check.name, "status": status, "subject": finding.subject, "cause": finding.cause,
-                    "advice": check.remedy.advice, "mend": mend, "effect": command.effect(),
-                    "login": self.login(check, finding),
+                    "check": outcome.name, "status": status, "subject": finding.subject, "cause": finding.cause,
+                    "advice": outcome.remedy.advice, "mend": mend, "effect": command.effect(),
+                    "login": self.login(outcome, finding), "finding": outcome.rule,
                 }));
             }
         }

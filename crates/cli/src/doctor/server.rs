@@ -1,9 +1,8 @@
-//! Checks of the connection, the account and the servers.
+//! Checks of the connection, and hints about the account and the servers.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use natterjack_jsapi::account::Limits;
 use serde_json::Value;
 
 use super::remedy::{Inspect, Remedy};
@@ -11,9 +10,6 @@ use super::snapshot::{JetStream, Snapshot, Source};
 use super::{Check, Finding, Level, cause_if};
 use crate::connect::without_password;
 use crate::server::report::percent;
-
-/// Usage of a limit, in percent, at which it is reported.
-const USAGE_WARNING_PERCENT: i64 = 80;
 
 /// Whether all of `urls` name this machine.
 pub(super) fn is_local(urls: &str) -> bool {
@@ -50,46 +46,6 @@ fn for_each_server(responses: &[Value], cause: impl Fn(&Value) -> Option<String>
         Some(Finding::new(format!("server {name}"), cause(&response["data"])?))
     };
     responses.iter().filter_map(found).collect()
-}
-
-fn near_limit(what: &str, used: u64, limit: i64) -> Option<String> {
-    let share = percent(used, u64::try_from(limit).unwrap_or(0));
-    (share >= USAGE_WARNING_PERCENT)
-        .then(|| format!("{share}% of its {what} limit is used; at 100%, publishes or create requests fail"))
-}
-
-/// Checks the limits of the account, or of each of its tiers.
-fn account_limits(snapshot: &Snapshot) -> Vec<Finding> {
-    let JetStream::Available(account) = &snapshot.jetstream else {
-        return Vec::new();
-    };
-    let mut findings = Vec::new();
-    let mut check = |subject: &str, limits: &Limits, [storage, memory, streams, consumers]: [u64; 4]| {
-        let causes = [
-            near_limit("storage", storage, limits.max_storage),
-            near_limit("memory", memory, limits.max_memory),
-            near_limit("stream", streams, limits.max_streams),
-            near_limit("consumer", consumers, limits.max_consumers),
-        ];
-        findings.extend(
-            causes
-                .into_iter()
-                .flatten()
-                .map(|cause| Finding::new(subject, cause)),
-        );
-    };
-    let usage = [
-        account.storage,
-        account.memory,
-        account.streams,
-        account.consumers,
-    ];
-    check("the account", &account.limits, usage);
-    for (name, tier) in &account.tiers {
-        let usage = [tier.storage, tier.memory, tier.streams, tier.consumers];
-        check(&format!("tier {name} of the account"), &tier.limits, usage);
-    }
-    findings
 }
 
 fn float(value: &Value) -> f64 {
@@ -173,16 +129,6 @@ pub(super) const CHECKS: &[Check] = &[
         },
     },
     Check {
-        name: "account limits",
-        level: Level::Problem,
-        source: Source::Account,
-        remedy: Remedy::inspect(
-            "Raise the account's limit, or find out what uses it.",
-            Inspect::Account,
-        ),
-        find: account_limits,
-    },
-    Check {
         name: "failed API requests",
         level: Level::Hint,
         source: Source::Account,
@@ -199,56 +145,8 @@ pub(super) const CHECKS: &[Check] = &[
         },
     },
     Check {
-        name: "server health",
-        level: Level::Problem,
-        source: Source::Servers,
-        remedy: Remedy::inspect("The server's log has the details.", Inspect::Health),
-        find: |s| {
-            for_each_server(&s.healthz, |health| {
-                cause_if(
-                    health["status"] != "ok",
-                    health["error"]
-                        .as_str()
-                        .unwrap_or("it reports that it is unhealthy"),
-                )
-            })
-        },
-    },
-    Check {
-        name: "server storage",
-        level: Level::Problem,
-        source: Source::Servers,
-        remedy: Remedy::inspect(
-            "Raise max_file_store or max_memory_store, or move streams to other servers.",
-            Inspect::Cluster,
-        ),
-        find: |s| {
-            for_each_server(&s.jsz, |jsz| {
-                let check = |what: &str, limit: &str| {
-                    near_limit(what, jsz[what].as_u64()?, jsz["config"][limit].as_i64()?)
-                };
-                check("storage", "max_storage").or_else(|| check("memory", "max_memory"))
-            })
-        },
-    },
-    Check {
-        name: "slow consumers",
-        level: Level::Problem,
-        source: Source::Servers,
-        remedy: Remedy::inspect(
-            "Speed these clients up, or spread their load with a queue group.",
-            Inspect::SlowClients,
-        ),
-        find: |s| {
-            let cause = "since it started, clients could not keep up and were disconnected or lost messages";
-            for_each_server(&s.varz, |varz| {
-                cause_if(float(&varz["slow_consumers"]) > 0.0, cause)
-            })
-        },
-    },
-    Check {
         name: "CPU usage",
-        level: Level::Problem,
+        level: Level::Hint,
         source: Source::Servers,
         remedy: Remedy::inspect(
             "Add cores, or move the busiest clients to other servers.",

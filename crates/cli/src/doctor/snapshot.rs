@@ -6,14 +6,18 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use natterjack_client::{Info, RequestError};
+use natterjack_findings::Finding;
+use natterjack_findings::consumer::{Explanation, needs_explanation};
+use natterjack_findings::stream::Refusals;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
-use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
+use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::StreamInfo;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use crate::consumer::settings::{is_nats_server, request_explanation};
+use crate::consumer::settings::is_nats_server;
 use crate::input::values::now;
 use crate::jetstream::listing::{self, Listing, Unavailable};
 use crate::server::meta::{self, MetaGroup};
@@ -24,6 +28,7 @@ use crate::session::{NO_META_LEADER, Session, from_value, is_api_error, parse_re
 const LISTS_IN_FLIGHT: usize = 16;
 /// Maximum number of accounts requested from a server.
 const ACCOUNTS_MAX: u32 = 100_000;
+const CONSUMER_NOT_FOUND: u16 = 10014;
 const NOT_ENABLED_FOR_ACCOUNT: u16 = 10039;
 const NOT_ENABLED: u16 = 10076;
 
@@ -40,8 +45,10 @@ pub(super) enum Source {
     Account,
     Streams,
     Consumers,
-    /// The state of order per key, dead letters and delayed retries.
-    ConsumerSettings,
+    /// The publishes that streams have refused.
+    Refusals,
+    /// What `CONSUMER.EXPLAIN` adds to the infos.
+    Explanations,
 }
 
 /// Why the data of a source is not complete.
@@ -78,8 +85,10 @@ pub(super) struct Snapshot {
     /// Streams and consumers that have a leader.
     pub(super) streams: Vec<Owned<StreamInfo>>,
     pub(super) consumers: Vec<Owned<ConsumerInfo>>,
-    /// The state of the consumers that have settings, by their index in `consumers`.
-    pub(super) statuses: BTreeMap<usize, ConsumerStatus>,
+    /// By the index in `streams`.
+    pub(super) refusals: BTreeMap<usize, Refusals>,
+    /// By the index in `consumers`, for those that need one.
+    pub(super) explanations: BTreeMap<usize, (ConsumerStatus, Explanation)>,
     pub(super) unavailable_streams: Vec<Owned<Unavailable>>,
     /// Each with the name of its stream.
     pub(super) unavailable_consumers: Vec<Owned<(String, Unavailable)>>,
@@ -88,6 +97,8 @@ pub(super) struct Snapshot {
     pub(super) jsz: Vec<Value>,
     pub(super) varz: Vec<Value>,
     pub(super) healthz: Vec<Value>,
+    /// The servers' own findings, if all servers have them.
+    pub(super) reported: Option<Vec<Finding>>,
     pub(super) gaps: BTreeMap<Source, Gap>,
 }
 
@@ -128,46 +139,101 @@ impl Snapshot {
             let reason = "unavailable consumers cannot be inspected";
             snapshot.add_gap(&[Source::Consumers], &Gap::Partial(reason.into()));
         }
-        if !is_nats_server(session).await? {
-            snapshot.collect_statuses(session).await;
-        }
-        if let Some(gap) = snapshot.gaps.get(&Source::Consumers).cloned() {
-            snapshot.add_gap(&[Source::ConsumerSettings], &gap);
+        for (source, basis) in [
+            (Source::Refusals, Source::Streams),
+            (Source::Explanations, Source::Consumers),
+        ] {
+            if let Some(gap) = snapshot.gaps.get(&basis).cloned() {
+                snapshot.add_gap(&[source], &gap);
+            }
         }
         Ok(snapshot)
     }
 
-    async fn collect_statuses(&mut self, session: &Session) {
-        let consumers = self.consumers.iter().enumerate();
-        let wanted: Vec<(usize, String, String)> = consumers
-            .filter(|(_, (_, c))| !ConsumerSettings::effective(&c.config).is_empty())
-            .map(|(index, (_, c))| (index, c.stream_name.clone(), c.name.clone()))
-            .collect();
-        if self.info.acc_is_sys && !wanted.is_empty() {
-            let gap = Gap::Missing("a user of the account is required".into());
-            return self.add_gap(&[Source::ConsumerSettings], &gap);
-        }
-        let request = async |(index, stream, name): (usize, String, String)| {
-            anyhow::Ok((
-                index,
-                from_value::<ConsumerStatus>(&request_explanation(session, &stream, &name).await?)?,
-            ))
-        };
-        let mut responses = futures_util::stream::iter(wanted)
+    /// Sends each of the API `calls` that only Natterjack knows, and returns the responses by their keys.
+    async fn explain(
+        &mut self,
+        session: &Session,
+        source: Source,
+        calls: Vec<(usize, String)>,
+    ) -> Vec<(usize, Value)> {
+        let request = async |(index, call): (usize, String)| (index, session.api(&call, &Value::Null).await);
+        let mut responses = futures_util::stream::iter(calls)
             .map(request)
             .buffered(LISTS_IN_FLIGHT);
-        let mut failures = 0;
+        let (mut all, mut failures) = (Vec::new(), 0);
         while failures < LISTS_IN_FLIGHT
-            && let Some(response) = responses.next().await
+            && let Some((index, response)) = responses.next().await
         {
             match response {
-                Ok((index, status)) => drop(self.statuses.insert(index, status)),
+                Ok(response) => all.push((index, response)),
+                // An ephemeral consumer can end at any time.
+                Err(error) if is_api_error(&error, CONSUMER_NOT_FOUND) => {}
                 Err(error) => {
                     failures += 1;
-                    let reason = format!("some consumers could not be explained ({error:#})");
-                    self.add_gap(&[Source::ConsumerSettings], &Gap::Partial(reason));
+                    self.add_gap(
+                        &[source],
+                        &Gap::Partial(format!("some requests failed ({error:#})")),
+                    );
                 }
             }
+        }
+        all
+    }
+
+    async fn collect_explanations(&mut self, session: &Session) -> anyhow::Result<()> {
+        if is_nats_server(session).await? {
+            self.add_gap(
+                &[Source::Refusals],
+                &Gap::Missing("nats-server does not count them".into()),
+            );
+            return Ok(());
+        }
+        let streams = self
+            .streams
+            .iter()
+            .map(|(_, stream)| format!("STREAM.EXPLAIN.{}", stream.config.name));
+        let calls = streams.enumerate().collect();
+        for (index, response) in self.explain(session, Source::Refusals, calls).await {
+            self.refusals
+                .extend(Refusals::deserialize(&response["refused"]).map(|refusals| (index, refusals)));
+        }
+        let consumers = self
+            .consumers
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, info))| needs_explanation(info));
+        let calls = consumers
+            .map(|(index, (_, c))| (index, format!("CONSUMER.EXPLAIN.{}.{}", c.stream_name, c.name)))
+            .collect();
+        for (index, response) in self.explain(session, Source::Explanations, calls).await {
+            self.explanations.insert(
+                index,
+                (from_value(&response)?, Explanation::deserialize(&response)?),
+            );
+            // The info of the same moment.
+            self.consumers[index].1 = from_value(&response)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the servers' own findings from their `responses`. They cover all that otherwise takes a user of the account.
+    fn add_reported(&mut self, responses: &[Value]) {
+        if responses.len() < self.varz.len().max(1) {
+            let gap = Gap::Missing("a user of the account is required".into());
+            return self.add_gap(&[Source::Account, Source::Refusals, Source::Explanations], &gap);
+        }
+        let of_server =
+            |response: &Value| Vec::<Finding>::deserialize(&response["data"]["findings"]).unwrap_or_default();
+        self.reported = Some(responses.iter().flat_map(of_server).collect());
+        if responses
+            .iter()
+            .any(|response| response["data"]["incomplete"] == true)
+        {
+            self.add_gap(
+                &[Source::Streams, Source::Consumers],
+                &Gap::Partial("some streams did not answer in time".into()),
+            );
         }
     }
 
@@ -190,7 +256,7 @@ impl Snapshot {
         let reason = match self.jetstream {
             JetStream::Available(_) => {
                 self.collect_streams(session).await;
-                return Ok(());
+                return self.collect_explanations(session).await;
             }
             JetStream::Unknown => "this user may not use the JetStream API",
             _ => "JetStream is not available",
@@ -269,17 +335,15 @@ impl Snapshot {
     }
 
     async fn collect_as_system(&mut self, session: &Session) -> anyhow::Result<()> {
-        const ALL: [Source; 5] = [
+        const ALL: [Source; 6] = [
+            Source::Account,
             Source::JetStream,
             Source::Membership,
             Source::Servers,
             Source::Streams,
             Source::Consumers,
         ];
-        self.add_gap(
-            &[Source::Account],
-            &Gap::Missing("a user of the account is required".into()),
-        );
+
         let servers = meta::gather_members(session).await?;
         if servers.is_empty() {
             self.add_gap(
@@ -305,6 +369,18 @@ impl Snapshot {
         self.varz = request("VARZ", json!({})).await?;
         self.healthz = request("HEALTHZ", json!({})).await?;
         self.jsz = request("JSZ", details).await?;
+        // nats-server would leave the request unanswered.
+        let has_findings = !self.varz.is_empty()
+            && self
+                .varz
+                .iter()
+                .all(|varz| varz["data"]["natterjack"].is_string());
+        let reported = if has_findings {
+            request("FINDINGZ", json!({})).await?
+        } else {
+            Vec::new()
+        };
+        self.add_reported(&reported);
         let is_short = [&self.varz, &self.healthz, &self.jsz]
             .iter()
             .any(|all| all.len() < servers.len());

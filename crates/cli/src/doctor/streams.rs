@@ -1,21 +1,17 @@
-//! Checks of streams.
+//! Hints about streams.
 
 use natterjack_jsapi::Nanos;
-use natterjack_jsapi::stream::{Discard, Retention, StreamInfo};
+use natterjack_jsapi::stream::{Retention, StreamInfo};
 
-use super::cluster::offline_replicas;
 use super::remedy::{Change, Inspect, Remedy};
 use super::snapshot::{Snapshot, Source};
 use super::{Check, Finding, Level, cause_if};
-use crate::jetstream::listing::is_down;
-use crate::server::report::percent;
-use crate::view::human::{self, plural};
+use crate::view::human;
 
 const DAY: Nanos = Nanos::from_secs(86_400);
-/// Size from which a stream without limits is a problem.
+/// Size from which a stream without limits gets a hint of its own.
 const LARGE_BYTES: u64 = 10 << 30;
-/// A replica is briefly behind after every write, so only a lag of this many log entries is reported.
-const REPLICA_LAG_MIN: u64 = 1000;
+
 const SET_LIMITS: &str =
     "Decide how much to keep. A limit such as --max-age or --max-bytes deletes the messages beyond it.";
 
@@ -45,98 +41,8 @@ fn is_unlimited(stream: &StreamInfo) -> bool {
 
 pub(super) const CHECKS: &[Check] = &[
     Check {
-        name: "unavailable streams",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "These streams neither store nor deliver messages until a majority of their replicas is online.",
-            Inspect::Streams,
-        ),
-        find: |s| {
-            let streams = s.unavailable_streams.iter();
-            streams
-                .map(|(account, stream)| Finding::of_asset(account, &[&stream.name], stream.reason.clone()))
-                .collect()
-        },
-    },
-    Check {
-        name: "offline replicas",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect("Bring the servers back online.", Inspect::Stream),
-        find: |s| for_each_stream(s, |stream| offline_replicas(stream.cluster.as_ref()?)),
-    },
-    Check {
-        name: "missing replicas",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "Add a server that matches the stream's placement.",
-            Inspect::Stream,
-        ),
-        find: |s| {
-            for_each_stream(s, |stream| {
-                let members = stream.cluster.as_ref()?.replicas.len() as u64 + 1;
-                let wanted = u64::try_from(stream.config.num_replicas).ok()?;
-                (members < wanted).then(|| format!("it has {members} of {wanted} replicas"))
-            })
-        },
-    },
-    Check {
-        name: "lagging replicas",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "If the lag does not shrink, check that server's disk and network.",
-            Inspect::Stream,
-        ),
-        find: |s| {
-            for_each_stream(s, |stream| {
-                let group = stream.cluster.as_ref()?;
-                let mut online = group.replicas.iter().filter(|peer| !is_down(group, peer));
-                let peer = online.find(|peer| !peer.current && peer.lag >= REPLICA_LAG_MIN)?;
-                Some(format!(
-                    "the replica on {} is {} behind",
-                    peer.name,
-                    plural(peer.lag, "operation")
-                ))
-            })
-        },
-    },
-    Check {
-        name: "damaged messages",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "Check the server's disk and log. Only a backup still has these messages.",
-            Inspect::Stream,
-        ),
-        find: |s| {
-            for_each_stream(s, |stream| {
-                let lost = stream.state.lost.as_ref()?.msgs.as_ref()?.len();
-                (lost > 0).then(|| format!("{} cannot be read", plural(lost, "message")))
-            })
-        },
-    },
-    Check {
-        name: "nearly full streams",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect("Raise the limit that it is about to reach.", Inspect::Stream),
-        find: |s| {
-            for_each_stream(s, |StreamInfo { config, state, .. }| {
-                let bytes = percent(state.bytes, u64::try_from(config.max_bytes).unwrap_or(0));
-                let messages = percent(state.messages, u64::try_from(config.max_msgs).unwrap_or(0));
-                cause_if(
-                    config.discard == Discard::New && !config.sealed && bytes.max(messages) >= 90,
-                    "it is at least 90% full, and rejects new messages when it is full",
-                )
-            })
-        },
-    },
-    Check {
         name: "large streams without limits",
-        level: Level::Problem,
+        level: Level::Hint,
         source: Source::Streams,
         remedy: Remedy::inspect(SET_LIMITS, Inspect::Stream),
         find: |s| {
@@ -166,48 +72,6 @@ pub(super) const CHECKS: &[Check] = &[
         },
     },
     Check {
-        name: "lagging mirrors and sources",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "If the lag does not shrink, check the network to the origin.",
-            Inspect::Stream,
-        ),
-        find: |s| {
-            for_each_stream(s, |stream| {
-                let origin = stream
-                    .mirror
-                    .iter()
-                    .chain(&stream.sources)
-                    .find(|origin| origin.lag > 10_000)?;
-                Some(format!("it is {} messages behind {}", origin.lag, origin.name))
-            })
-        },
-    },
-    Check {
-        name: "disconnected mirrors and sources",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "Check that the origin stream exists and can be reached.",
-            Inspect::Stream,
-        ),
-        find: |s| {
-            for_each_stream(s, |stream| {
-                let minute = Nanos::from_secs(60);
-                let mut origins = stream.mirror.iter().chain(&stream.sources);
-                // A negative time means never, which is normal for a new stream unless there is an error.
-                let is_new = human::since(stream.created, s.now) < minute;
-                let origin = origins
-                    .find(|o| o.active > minute || (o.active.0 < 0 && (!is_new || o.error.is_some())))?;
-                Some(match &origin.error {
-                    Some(error) => format!("it cannot read from {}: {}", origin.name, error.description),
-                    None => format!("it has not heard from {} for over a minute", origin.name),
-                })
-            })
-        },
-    },
-    Check {
         name: "single replicas in a cluster",
         level: Level::Hint,
         source: Source::Streams,
@@ -230,7 +94,7 @@ pub(super) const CHECKS: &[Check] = &[
     },
     Check {
         name: "interior deletes",
-        level: Level::Problem,
+        level: Level::Hint,
         source: Source::Streams,
         remedy: Remedy::inspect(
             "A few old messages keep the deleted range open.",
@@ -244,40 +108,6 @@ pub(super) const CHECKS: &[Check] = &[
                         state.num_deleted
                     )
                 })
-            })
-        },
-    },
-    Check {
-        name: "interest streams without consumers",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect("Create the consumers before publishing.", Inspect::Stream),
-        find: |s| {
-            for_each_stream(s, |StreamInfo { config, state, .. }| {
-                cause_if(
-                    config.retention == Retention::Interest
-                        && state.consumer_count == 0
-                        && state.last_seq > 0,
-                    "it has interest retention and no consumers, so published messages are dropped",
-                )
-            })
-        },
-    },
-    Check {
-        name: "old messages in work queues",
-        level: Level::Problem,
-        source: Source::Streams,
-        remedy: Remedy::inspect(
-            "Check that a consumer covers every subject and that its workers run.",
-            Inspect::Consumers,
-        ),
-        find: |s| {
-            for_each_stream(s, |StreamInfo { config, state, .. }| {
-                let is_old = state.messages > 0 && human::since(state.first_ts, s.now) > DAY;
-                cause_if(
-                    config.retention == Retention::WorkQueue && is_old,
-                    "its oldest message has been waiting for more than a day",
-                )
             })
         },
     },
@@ -296,7 +126,7 @@ pub(super) const CHECKS: &[Check] = &[
     },
     Check {
         name: "number of subjects",
-        level: Level::Problem,
+        level: Level::Hint,
         source: Source::Streams,
         remedy: Remedy::inspect("Put unique IDs in headers instead of subjects.", Inspect::Stream),
         find: |s| {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use natterjack_findings::consumer::Explanation;
 use serde_json::{Value, json};
 
 use super::report::Report;
@@ -56,10 +57,8 @@ fn output(snapshot: &Snapshot, shows_all: bool) -> (String, Value) {
 
 #[test]
 fn check_names_are_unique() {
-    assert_eq!(
-        checks().map(|check| check.name).collect::<BTreeSet<_>>().len(),
-        checks().count()
-    );
+    let names: Vec<_> = examine(&healthy()).iter().map(|outcome| outcome.name).collect();
+    assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
 }
 
 #[test]
@@ -99,7 +98,7 @@ fn a_check_without_its_data_does_not_pass() {
         .iter()
         .find(|entry| entry["check"] == "CPU usage");
     assert_eq!(cpu.unwrap()["status"], "skip");
-    assert!(output(&snapshot, false).0.contains("5 checks not run: no login"));
+    assert!(output(&snapshot, false).0.contains("7 checks not run: no login"));
 }
 
 #[test]
@@ -144,7 +143,9 @@ fn a_reached_look_ahead_is_a_finding() {
         let consumer = from_value(&json!({"stream_name": "S", "name": "C"})).unwrap();
         snapshot.consumers.push((String::new(), consumer));
         let status = json!({"ordering": {"look_ahead_reached": is_reached, "first_waiting_key": "k"}});
-        snapshot.statuses.insert(0, from_value(&status).unwrap());
+        snapshot
+            .explanations
+            .insert(0, (from_value(&status).unwrap(), Explanation::default()));
         let (text, _) = output(&snapshot, false);
         assert_eq!(
             text.contains("the oldest has the key \"k\""),

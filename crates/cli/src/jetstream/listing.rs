@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use natterjack_jsapi::Nanos;
-use natterjack_jsapi::cluster::{ClusterInfo, PeerInfo};
+use natterjack_findings::replicas::{describe_down, down_servers};
+use natterjack_jsapi::cluster::ClusterInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::json::GoFields;
 use natterjack_jsapi::stream::StreamInfo;
@@ -12,10 +12,6 @@ use serde_json::{Value, json};
 use crate::session::{Session, from_value};
 use crate::view::output::log;
 use crate::view::{Table, human};
-
-/// A leader that has not heard from a replica for this long has lost it. nats-server sets `offline` only minutes after
-/// a crash.
-const SILENCE_MAX: Nanos = Nanos::from_secs(5);
 
 /// A stream or consumer that is offline or has no leader.
 #[derive(Debug, Clone, Default)]
@@ -33,25 +29,6 @@ pub(crate) struct Listing<T> {
     /// listed in `unavailable`.
     pub(crate) found: Vec<T>,
     pub(crate) unavailable: Vec<Unavailable>,
-}
-
-/// Whether `peer` of `group` is offline or has stopped responding.
-pub(crate) fn is_down(group: &ClusterInfo, peer: &PeerInfo) -> bool {
-    peer.offline || (!group.leader.is_empty() && peer.active > SILENCE_MAX)
-}
-
-/// Names of the servers of `group` that are down.
-pub(crate) fn down_servers(group: &ClusterInfo) -> Vec<&str> {
-    let down = group.replicas.iter().filter(|peer| is_down(group, peer));
-    down.map(|peer| peer.name.as_str()).collect()
-}
-
-/// Describes `names` as offline, e.g. `servers a, b are offline`.
-pub(crate) fn describe_down(names: &[&str]) -> String {
-    match names {
-        [name] => format!("server {name} is offline"),
-        names => format!("servers {} are offline", names.join(", ")),
-    }
 }
 
 impl Unavailable {

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::system::{empty_body, gather, gather_until};
-use crate::jetstream::listing::{describe_down, is_down};
 use crate::session::{Session, from_value, is_api_error, sleep};
 use crate::view::output::log;
 use crate::view::{Cell, Table, human, outln};
+use natterjack_findings::replicas::{describe_down, is_down};
 
 const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 /// Maximum wait for a change to show in the meta group.

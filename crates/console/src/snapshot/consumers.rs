@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use natterjack_findings::{Finding, rules};
 use serde::Serialize;
 
 use super::servers::{ServerRow, ServerState, state_of};
@@ -17,7 +18,7 @@ pub(crate) struct ConsumerRow {
     pub(super) account: String,
     account_label: String,
     pub(super) stream: String,
-    /// `offline`, `stalled`, `unknown`, `paused`, `delivering` or `idle`.
+    /// `offline`, `failing`, `stalled`, `unknown`, `paused`, `delivering` or `idle`.
     pub(super) state: &'static str,
     /// Whether the figures are from the server that serves the consumer. Only that one knows `num_pending`.
     pub(super) is_live: bool,
@@ -33,7 +34,7 @@ pub(crate) struct ConsumerRow {
 
 impl ConsumerRow {
     pub(super) fn urgency(&self) -> usize {
-        let order = ["offline", "stalled", "unknown"];
+        let order = ["offline", "failing", "stalled", "unknown"];
         order
             .iter()
             .position(|state| *state == self.state)
@@ -45,7 +46,7 @@ impl ConsumerRow {
         self.reasons.first().map_or("", |reason| &reason.reason)
     }
 
-    pub(super) fn key(&self) -> [&str; 4] {
+    pub(crate) fn key(&self) -> [&str; 4] {
         [&self.site, &self.account, &self.stream, &self.consumer.name]
     }
 
@@ -70,6 +71,8 @@ impl Row for ConsumerRow {
         ("pending", |row| row.live(row.consumer.num_pending)),
         ("unacknowledged", |row| row.live(row.consumer.num_ack_pending)),
         ("redelivered", |row| row.live(row.consumer.num_redelivered)),
+        ("given_up", |row| row.live(row.consumer.given_up)),
+        ("dead_letters", |row| row.live(row.consumer.dead_letters)),
         ("rate", |row| Cell::rate(row.rate)),
         ("last", |row| {
             row.consumer
@@ -132,7 +135,7 @@ pub(super) fn merge(sources: &Sources<'_>, stream: &StreamRow, servers: &[Server
     known.into_values().map(row).collect()
 }
 
-/// Marks the consumers that a server's `/slowz` lists. Their reasons are passed on as they are, whatever their names.
+/// Marks the consumers that a server's `/slowz` lists as stalled. Their reasons are passed on as they are, whatever their names.
 pub(super) fn add_reasons(rows: &mut [ConsumerRow], reports: &[Report]) {
     let mut stalled = HashMap::<[&str; 4], &Stalled>::new();
     for report in reports {
@@ -147,6 +150,33 @@ pub(super) fn add_reasons(rows: &mut [ConsumerRow], reports: &[Report]) {
         let found = stalled.get(&row.key());
         if let Some((reasons, since)) = found.map(|entry| (entry.reasons.clone(), entry.since.clone())) {
             (row.state, row.reasons, row.since) = ("stalled", reasons, since);
+        }
+    }
+}
+
+/// Marks the consumers whose messages have recently failed for good. Having delivered everything does not make them
+/// up to date, and a consumer that cannot store its dead letters is not stalled.
+pub(super) fn add_failures(rows: &mut [ConsumerRow], reports: &[Report]) {
+    let failures = [rules::DEAD_LETTERS_STUCK, rules::GIVEN_UP, rules::DEAD_LETTERS];
+    let mut failing = HashMap::<[&str; 4], Vec<Reason>>::new();
+    for report in reports {
+        for Finding { rule, subject, cause } in report.findings.iter().flatten() {
+            if let Some(rule) = failures.iter().find(|failure| failure.id == rule) {
+                let key = [site(report), &subject.account, &subject.stream, &subject.consumer];
+                failing.entry(key).or_default().push(Reason {
+                    reason: rule.id.to_owned(),
+                    text: cause.clone(),
+                    advice: rule.advice.to_owned(),
+                });
+            }
+        }
+    }
+    for row in rows.iter_mut().filter(|row| row.state != "offline") {
+        if let Some(reasons) = failing.get(&row.key()).cloned() {
+            row.reasons
+                .retain(|reason| !["dead_letters", "max_deliver"].contains(&&*reason.reason));
+            row.reasons.splice(..0, reasons);
+            row.state = "failing";
         }
     }
 }

@@ -1,159 +1,181 @@
-//! What is wrong, with equal problems grouped. The browser turns each group into a sentence (`ui/sentences.js`).
+//! The findings of all servers, grouped by rule.
 
-use natterjack_jsapi::GoTime;
+use std::collections::{BTreeMap, HashSet};
+
+use natterjack_findings::{Finding, Level, Problem, Rule, Scope, Subject, rules};
 use serde::Serialize;
 
-use super::servers::ServerState;
-use super::streams::{Health, StreamRow};
+use super::servers::{ServerRow, ServerState};
+use super::streams::Health;
 use super::{Snapshot, site};
-use crate::report::{Report, SlowClient};
+use crate::report::Report;
 
 /// How many of a group are named.
-const EXAMPLES_MAX: usize = 5;
-/// How long a client that was closed for being slow is reported, milliseconds.
-const CLOSED_SHOWN_MS: i64 = 60 * 60 * 1000;
+const EXAMPLES_MAX: usize = 10;
+
+/// No server can tell these by itself: it may be the one that is cut off. The merged rows decide them.
+const FROM_ROWS: [&Rule; 4] = [
+    rules::SERVER_OFFLINE,
+    rules::NO_META_LEADER,
+    rules::SERVER_UNHEALTHY,
+    rules::STREAM_UNAVAILABLE,
+];
+
+/// Not a finding, but the reason why some may be missing.
+const INCOMPLETE: &Rule = &Rule {
+    id: "incomplete",
+    name: "incomplete reports",
+    level: Level::Warning,
+    scope: Scope::Server,
+    predicate: ["is not fully shown", "are not fully shown"],
+    advice: "Its clients, streams and problems may be missing here.",
+};
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Finding {
-    /// `server`, `meta`, `stream`, `consumer` or `client`.
-    pub(super) subject: &'static str,
-    /// The state that they share; for stalled consumers, the name of the reason.
-    pub(super) problem: String,
+pub(crate) struct Group {
+    #[serde(flatten)]
+    pub(super) rule: &'static Rule,
     pub(super) count: usize,
     pub(super) examples: Vec<Example>,
+    /// The site, account, stream and consumer of every subject. A server has only its name, in the last place.
+    #[serde(skip)]
+    members: HashSet<[String; 4]>,
 }
 
-#[derive(Debug, Default, Serialize)]
+impl Snapshot {
+    /// Whether the finding `id` is about the subject with these `names`, as in [`Group::members`].
+    pub(crate) fn has_finding(&self, id: &str, names: [&str; 4]) -> bool {
+        let group = self.findings.iter().find(|group| group.rule.id == id);
+        group.is_some_and(|group| group.members.contains(&names.map(str::to_owned)))
+    }
+}
+
+#[derive(Debug, Serialize)]
 pub(super) struct Example {
-    pub(super) name: String,
     site: String,
-    account: String,
-    stream: String,
-    pub(super) text: String,
-    advice: String,
+    #[serde(flatten)]
+    pub(super) subject: Subject,
+    cause: String,
 }
 
-impl Example {
-    fn new(name: &str, text: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            text: text.to_owned(),
-            ..Self::default()
-        }
-    }
-
-    fn stream(row: &StreamRow) -> Self {
-        let error = row.origins.iter().find_map(|origin| origin.error.as_ref());
-        let error = error.filter(|_| row.state == Health::SourceFailing);
-        Self {
-            site: row.site.clone(),
-            account: row.account.clone(),
-            stream: row.name.clone(),
-            ..Self::new(&row.name, error.map_or("", |error| &error.description))
-        }
-    }
-
-    fn client(client: &SlowClient, server: &str) -> Self {
-        let name = match &*client.name {
-            "" => format!("{} {} from {} on {server}", client.kind, client.cid, client.ip),
-            name => format!("{name} on {server}"),
-        };
-        Self {
-            advice: client.advice.clone(),
-            ..Self::new(&name, &client.text)
-        }
-    }
-}
-
+/// By the position of their rule, which puts causes before their effects.
 #[derive(Default)]
-struct Findings(Vec<Finding>);
+struct Groups(BTreeMap<usize, Group>);
 
-impl Findings {
-    fn add(&mut self, subject: &'static str, problem: &str, example: impl FnOnce() -> Example) {
-        let is_same = |finding: &Finding| finding.subject == subject && finding.problem == problem;
-        let at = self.0.iter().position(is_same).unwrap_or(self.0.len());
-        if at == self.0.len() {
-            self.0.push(Finding {
-                subject,
-                problem: problem.to_owned(),
+impl Groups {
+    fn add(&mut self, site: &str, subject: Subject, Problem { rule, cause }: Problem) {
+        let position = rules::ALL.iter().position(|known| known.id == rule.id);
+        let group = self
+            .0
+            .entry(position.unwrap_or(usize::MAX))
+            .or_insert_with(|| Group {
+                rule,
                 count: 0,
                 examples: Vec::new(),
+                members: HashSet::new(),
             });
-        }
-        let finding = &mut self.0[at];
-        finding.count += 1;
-        if finding.examples.len() < EXAMPLES_MAX {
-            finding.examples.push(example());
-        }
-    }
-
-    fn add_servers(&mut self, snapshot: &Snapshot, reports: &[Report]) {
-        for row in snapshot.servers.iter().filter(|row| row.state != ServerState::Ok) {
-            let error = row.info.as_ref().map_or("", |info| &info.health_error);
-            self.add("server", row.state.into(), || Example::new(&row.name, error));
-        }
-        for report in reports.iter().filter(|report| report.is_partial) {
-            self.add("server", "partial", || {
-                Example::new(&report.server.server_name, "")
-            });
-        }
-        let mut sites: Vec<&str> = reports
-            .iter()
-            .filter(|report| report.meta.is_some())
-            .map(site)
-            .collect();
-        sites.sort_unstable();
-        sites.dedup();
-        for name in sites {
-            let members = reports.iter().filter(|report| site(report) == name);
-            if !members
-                .filter_map(|report| report.meta.as_ref())
-                .any(|meta| meta.is_current)
-            {
-                self.add("meta", "no_leader", || Example::new(name, ""));
-            }
-        }
-    }
-
-    fn add_clients(&mut self, reports: &[Report], now_ms: i64) {
-        let is_recent = |client: &&SlowClient| {
-            let stop = GoTime::parse(&client.stop);
-            stop.is_ok_and(|stop| now_ms.saturating_sub(stop.0 / 1_000_000) < CLOSED_SHOWN_MS)
+        let names = match rule.scope {
+            Scope::Server => ["", "", "", &*subject.server],
+            _ => [site, &subject.account, &subject.stream, &subject.consumer],
         };
-        for report in reports {
-            let server = &report.server.server_name;
-            for client in &report.slow.clients {
-                self.add("client", "slow", || Example::client(client, server));
+        // While a leader changes, two servers may report the same.
+        if !group.members.insert(names.map(str::to_owned)) {
+            return;
+        }
+        group.count += 1;
+        if group.examples.len() < EXAMPLES_MAX {
+            let site = site.to_owned();
+            group.examples.push(Example { site, subject, cause });
+        }
+    }
+
+    fn add_server(&mut self, name: &str, problem: Problem) {
+        let subject = Subject {
+            server: name.to_owned(),
+            ..Subject::default()
+        };
+        self.add("", subject, problem);
+    }
+
+    fn add_rows(&mut self, snapshot: &Snapshot) {
+        for row in &snapshot.servers {
+            if let Some(problem) = of_server(row) {
+                self.add_server(&row.name, problem);
             }
-            for client in report.slow.closed_clients.iter().filter(is_recent) {
-                self.add("client", "closed", || Example::client(client, server));
+        }
+        for row in &snapshot.streams {
+            let cause = match row.state {
+                Health::Offline => "all replicas are on offline servers",
+                Health::NoLeader => "no leader",
+                _ => continue,
+            };
+            let subject = Subject {
+                account: row.account.clone(),
+                stream: row.name.clone(),
+                ..Subject::default()
+            };
+            self.add(&row.site, subject, rules::STREAM_UNAVAILABLE.because(cause));
+        }
+        for row in snapshot.consumers.iter().filter(|row| row.state == "offline") {
+            let subject = Subject {
+                account: row.account.clone(),
+                stream: row.stream.clone(),
+                consumer: row.consumer.name.clone(),
+                ..Subject::default()
+            };
+            let cause = "its stream has no leader, or its own server is offline";
+            self.add(&row.site, subject, rules::CONSUMER_UNAVAILABLE.because(cause));
+        }
+    }
+
+    fn add_meta_groups(&mut self, reports: &[Report]) {
+        let mut has_leader = BTreeMap::<&str, bool>::new();
+        for report in reports {
+            if let Some(meta) = &report.meta {
+                *has_leader.entry(site(report)).or_default() |= meta.is_current;
+            }
+        }
+        for (site, _) in has_leader.into_iter().filter(|(_, has_leader)| !has_leader) {
+            let problem = rules::NO_META_LEADER.because("streams and consumers cannot be created or changed");
+            self.add(site, Subject::default(), problem);
+        }
+    }
+
+    fn add_reported(&mut self, reports: &[Report]) {
+        for report in reports {
+            let name = &report.server.server_name;
+            if report.findings.is_none() {
+                self.add_server(
+                    name,
+                    INCOMPLETE.because("it runs an older version, which reports no findings"),
+                );
+            } else if report.is_partial {
+                let cause = "it has more clients, streams or consumers than a report holds, or some streams did not answer in time";
+                self.add_server(name, INCOMPLETE.because(cause));
+            }
+            for Finding { rule, subject, cause } in report.findings.iter().flatten() {
+                if let Some(rule) = Rule::by_id(rule).filter(|rule| !FROM_ROWS.contains(rule)) {
+                    self.add(site(report), subject.clone(), rule.because(cause));
+                }
             }
         }
     }
 }
 
-/// Lists causes before their effects: servers, streams, consumers, clients.
-pub(super) fn find(snapshot: &Snapshot, reports: &[Report]) -> Vec<Finding> {
-    let mut findings = Findings::default();
-    findings.add_servers(snapshot, reports);
-    for row in snapshot.streams.iter().filter(|row| row.state != Health::Ok) {
-        findings.add("stream", row.state.into(), || Example::stream(row));
-    }
-    for row in &snapshot.consumers {
-        let problem = match row.state {
-            "stalled" => row.reason(),
-            "offline" | "unknown" => row.state,
-            _ => continue,
-        };
-        let reason = row.reasons.first();
-        findings.add("consumer", problem, || Example {
-            site: row.site.clone(),
-            account: row.account.clone(),
-            stream: row.stream.clone(),
-            advice: reason.map(|reason| reason.advice.clone()).unwrap_or_default(),
-            ..Example::new(&row.consumer.name, reason.map_or("", |reason| &reason.text))
-        });
-    }
-    findings.add_clients(reports, snapshot.now_ms);
-    findings.0
+fn of_server(row: &ServerRow) -> Option<Problem> {
+    Some(match row.state {
+        ServerState::Ok => return None,
+        ServerState::Offline => rules::SERVER_OFFLINE.because(""),
+        ServerState::Silent => INCOMPLETE.because("it is connected, but sent no report in time: it is overloaded, or the system account does not reach it"),
+        ServerState::Outdated => INCOMPLETE.because("it runs an older version, which sends no report"),
+        ServerState::Unhealthy => rules::SERVER_UNHEALTHY.because(&row.info.as_ref()?.health_error),
+    })
+}
+
+pub(super) fn find(snapshot: &Snapshot, reports: &[Report]) -> Vec<Group> {
+    let mut groups = Groups::default();
+    groups.add_rows(snapshot);
+    groups.add_meta_groups(reports);
+    groups.add_reported(reports);
+    groups.0.into_values().collect()
 }

@@ -1,5 +1,6 @@
 //! The whole cluster at one moment, merged from the reports of its servers.
 
+mod capacity;
 mod consumers;
 mod findings;
 mod history;
@@ -10,8 +11,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use self::capacity::UsageRow;
 use self::consumers::ConsumerRow;
-use self::findings::Finding;
+use self::findings::Group;
 use self::history::History;
 use self::servers::{ClientRow, LinkRow, ServerRow};
 use self::streams::StreamRow;
@@ -32,7 +34,9 @@ pub struct Snapshot {
     pub(crate) clients: Vec<ClientRow>,
     pub(crate) streams: Vec<StreamRow>,
     pub(crate) consumers: Vec<ConsumerRow>,
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) closed_clients: Vec<ClientRow>,
+    pub(crate) capacity: Vec<UsageRow>,
+    pub(crate) findings: Vec<Group>,
     /// Messages per second from clients, to clients, and into streams.
     pub(crate) history: History,
 }
@@ -51,6 +55,7 @@ impl Snapshot {
             streams.push(stream);
         }
         consumers::add_reasons(&mut consumers, reports);
+        consumers::add_failures(&mut consumers, reports);
         servers.sort_by_key(|server| server.state);
         streams.sort_by_key(|stream| stream.state);
         consumers.sort_by_key(ConsumerRow::urgency);
@@ -61,13 +66,30 @@ impl Snapshot {
             servers,
             links: servers::links(reports),
             clients: servers::clients(reports),
+            closed_clients: servers::closed_clients(reports),
+            capacity: capacity::rows(reports),
             streams,
             consumers,
             ..Self::default()
         };
-        history::continue_from(&mut snapshot, previous);
+        if previous.is_empty() {
+            history::begin(&mut snapshot, reports);
+        } else {
+            history::continue_from(&mut snapshot, previous);
+        }
         snapshot.findings = findings::find(&snapshot, reports);
         snapshot
+    }
+
+    /// Whether nothing has been collected yet.
+    pub const fn is_empty(&self) -> bool {
+        self.servers.is_empty()
+    }
+
+    /// The id of the server `name`, if it has sent a report.
+    pub fn server_id(&self, name: &str) -> Option<&str> {
+        let server = self.servers.iter().find(|server| server.name == name)?;
+        Some(&server.info.as_ref()?.server_id)
     }
 
     /// Whether a request about `stream` from the collecting server could reach another stream of the same name. Only a

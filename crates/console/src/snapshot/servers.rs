@@ -1,9 +1,13 @@
 //! The rows of servers, of the links between them, and of their clients.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
+
+use natterjack_jsapi::GoTime;
 
 use serde::Serialize;
 
+use super::history::History;
 use crate::exchange::Answers;
 use crate::report::{Client, Link, Report, ServerInfo, SlowClient};
 use crate::table::{Cell, Column, Row};
@@ -44,7 +48,7 @@ impl From<ServerState> for &'static str {
 
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct ServerRow {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) cluster: String,
     pub(super) state: ServerState,
     pub(super) is_meta_leader: bool,
@@ -52,6 +56,9 @@ pub(crate) struct ServerRow {
     pub(super) replicas: Option<u64>,
     pub(super) in_rate: Option<f64>,
     pub(super) out_rate: Option<f64>,
+    /// Messages per second from and to clients.
+    #[serde(skip)]
+    pub(crate) history: History,
     /// When it last answered, unless it is a member of a meta group, which knows whether it was removed.
     #[serde(skip)]
     last_seen_ms: Option<i64>,
@@ -68,6 +75,7 @@ impl ServerRow {
             replicas: None,
             in_rate: None,
             out_rate: None,
+            history: History::default(),
             last_seen_ms: None,
         }
     }
@@ -237,6 +245,12 @@ impl Row for ClientRow {
         ("server", |row| Cell::Text(&row.server)),
         ("cid", |row| Cell::count(row.client.cid)),
         ("account", |row| Cell::Text(&row.client.name_tag)),
+        ("account_id", |row| {
+            let Client {
+                account, name_tag, ..
+            } = &row.client;
+            Cell::Tag(if account.is_empty() { name_tag } else { account })
+        }),
         ("user", |row| Cell::Text(&row.client.authorized_user)),
         ("ip", |row| Cell::Text(&row.client.ip)),
         ("type", |row| Cell::Text(&row.client.r#type)),
@@ -246,6 +260,8 @@ impl Row for ClientRow {
         ("in_msgs", |row| Cell::count(row.client.in_msgs)),
         ("out_msgs", |row| Cell::count(row.client.out_msgs)),
         ("start", |row| Cell::Tag(&row.client.start)),
+        ("stop", |row| Cell::Tag(&row.client.stop)),
+        ("reason", |row| Cell::Text(&row.client.reason)),
     ];
 }
 
@@ -262,5 +278,23 @@ pub(super) fn clients(reports: &[Report]) -> Vec<ClientRow> {
         }));
     }
     rows.sort_by_cached_key(|row| (row.slow.is_none(), row.server.clone(), row.client.cid));
+    rows
+}
+
+/// The clients that have disconnected, the latest first.
+pub(super) fn closed_clients(reports: &[Report]) -> Vec<ClientRow> {
+    let mut rows = Vec::new();
+    for report in reports {
+        let clients = report
+            .closed_clients
+            .iter()
+            .filter(|client| client.kind == "Client");
+        rows.extend(clients.map(|client| ClientRow {
+            server: report.server.server_name.clone(),
+            slow: None,
+            client: client.clone(),
+        }));
+    }
+    rows.sort_by_cached_key(|row| Reverse(GoTime::parse(&row.client.stop).map_or(0, |stop| stop.0)));
     rows
 }

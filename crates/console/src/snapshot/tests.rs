@@ -1,7 +1,9 @@
 //! Merging reports of clusters in various states.
 
+use natterjack_findings::Subject;
 use serde_json::{Value, json};
 
+use super::streams::Health;
 use super::*;
 use crate::report::from_page;
 
@@ -14,8 +16,10 @@ fn report(name: &str, offline: &[&str], replicas: &Value) -> Report {
         {"account": "A", "config": {"name": "R1"}, "servers": ["c"], "consumers": cached},
     ]);
     let meta = json!({"is_current": offline.len() < 2, "members": members, "assignments": assignments});
-    serde_json::from_value(json!({"server": {"server_name": name}, "meta": meta, "replicas": replicas}))
-        .unwrap()
+    serde_json::from_value(
+        json!({"server": {"server_name": name}, "meta": meta, "replicas": replicas, "findings": []}),
+    )
+    .unwrap()
 }
 
 /// A replica of R3 with one consumer, which the leader serves.
@@ -40,7 +44,15 @@ fn first(answers: &Answers) -> Snapshot {
 }
 
 fn problems(snapshot: &Snapshot) -> Vec<String> {
-    let line = |found: &Finding| format!("{} {} {}", found.subject, found.problem, found.examples[0].name);
+    let line = |found: &Group| {
+        let Subject {
+            server,
+            stream,
+            consumer,
+            ..
+        } = &found.examples[0].subject;
+        format!("{} {server}{stream}{consumer}", found.rule.id)
+    };
     snapshot.findings.iter().map(line).collect()
 }
 
@@ -51,16 +63,15 @@ fn a_dead_server_takes_its_streams_offline_and_each_stream_is_listed_once() {
         report("a", &["c"], &replica("a", true, 10)),
     ]));
     let expected = [
-        "server offline c",
-        "stream offline R1",
-        "stream degraded R3",
-        "consumer offline cached",
+        "server_offline c",
+        "stream_unavailable R1",
+        "consumer_unavailable R1cached",
     ];
     assert_eq!(problems(&snapshot), expected);
     let [offline, degraded] = &snapshot.streams[..] else {
         panic!()
     };
-    assert_eq!(offline.stored, None);
+    assert_eq!((&offline.stored, degraded.state), (&None, Health::Degraded));
     assert_eq!(degraded.stored.as_ref().unwrap().last_seq, 10);
     assert_eq!(
         (snapshot.consumers.len(), snapshot.consumers[1].is_live),
@@ -72,10 +83,8 @@ fn a_dead_server_takes_its_streams_offline_and_each_stream_is_listed_once() {
 fn a_leader_without_a_quorum_is_no_leader() {
     let snapshot = first(&answers(vec![report("a", &["b", "c"], &replica("a", true, 10))]));
     let found = problems(&snapshot);
-    assert_eq!(
-        found[1..4],
-        ["meta no_leader *", "stream offline R1", "stream no_leader R3"]
-    );
+    assert_eq!(found[1..3], ["no_meta_leader ", "stream_unavailable R1"]);
+    assert_eq!(snapshot.findings[2].count, 2);
     assert!(snapshot.consumers.iter().all(|row| row.state == "offline"));
 }
 
@@ -92,14 +101,12 @@ fn what_only_an_older_or_silent_server_knows_is_unknown() {
         .unwrap();
     assignments[1].consumers.push("cached".to_owned());
     let snapshot = first(&answers);
-    let expected = [
-        "server silent b",
-        "server outdated c",
-        "stream unknown R1",
-        "consumer unknown cached",
-    ];
-    assert_eq!(problems(&snapshot), expected);
-    assert_eq!(snapshot.findings[3].count, 2);
+    assert_eq!(problems(&snapshot), ["incomplete b"]);
+    assert_eq!(
+        (snapshot.findings[0].count, snapshot.streams[0].state),
+        (2, Health::Unknown)
+    );
+    assert!(snapshot.consumers.iter().all(|row| row.state == "unknown"));
     assert_eq!(snapshot.streams[1].leader, "c");
     assert_eq!(snapshot.unreported().len(), 2);
 }
@@ -108,29 +115,67 @@ fn what_only_an_older_or_silent_server_knows_is_unknown() {
 fn a_follower_far_behind_is_reported() {
     let reports = [("a", true), ("b", false), ("c", false)];
     let reports = reports.map(|(name, leads)| report(name, &[], &replica("a", leads, 10)));
-    assert!(problems(&first(&answers(reports.into()))).contains(&"stream behind R3".to_owned()));
+    assert!(
+        first(&answers(reports.into()))
+            .streams
+            .iter()
+            .any(|row| row.state == Health::Behind)
+    );
 }
 
 #[test]
-fn equal_reasons_are_grouped_whatever_their_name() {
-    let consumers: Vec<Value> = (0..88)
-        .map(|n| json!({"name": format!("c{n}"), "server": "s"}))
+fn findings_are_grouped_and_counted_once() {
+    let finding =
+        |n| json!({"rule": "nobody_pulls", "account": "A", "stream": "S", "consumer": format!("c{n}")});
+    let findings: Value = (0..88)
+        .chain(0..9)
+        .map(finding)
+        .chain([json!({"rule": "of_a_later_version"})])
         .collect();
-    let stalled = |n| json!({"account": "A", "stream": "S", "consumer": format!("c{n}"), "reasons": [{"reason": "new"}]});
-    let report = from_page(&json!({
-        "server": {"server_name": "s"},
-        "replicas": [{"account": "A", "config": {"name": "S"}, "is_leader": true, "consumers": consumers}],
-        "slow": {"consumers": (0..88).map(stalled).collect::<Value>()},
-        "a_field_of_a_later_version": 1,
-    }));
-    let snapshot = first(&answers(vec![report]));
-    let [finding] = &snapshot.findings[..] else {
-        panic!()
-    };
-    assert_eq!(
-        (&*finding.problem, finding.count, finding.examples.len()),
-        ("new", 88, 5)
+    let report = from_page(
+        &json!({"server": {"server_name": "s"}, "findings": findings, "a_field_of_a_later_version": 1}),
     );
+    let snapshot = first(&answers(vec![report]));
+    let [group] = &snapshot.findings[..] else { panic!() };
+    assert_eq!(
+        (group.rule.id, group.count, group.examples.len()),
+        ("nobody_pulls", 88, 10)
+    );
+}
+
+#[test]
+fn the_first_charts_add_up_what_the_servers_have_recorded() {
+    let recorded = |name, last_slot, rates: &[f32]| {
+        let series: Value = rates.iter().map(|rate| json!([rate, 0, 0])).collect();
+        let recording = json!({"last_slot": last_slot, "totals": series, "streams": {"A": {"R3": series}}});
+        Report {
+            recording: Some(from_page(&recording)),
+            ..report(name, &[], &replica("a", name == "a", 1))
+        }
+    };
+    let reports = vec![recorded("a", 9, &[1.0, 2.0, 3.0]), recorded("b", 9, &[10.0])];
+    let snapshot = Snapshot::merge(&answers(reports), &Snapshot::default(), 95_000);
+    let line = |history: &History| {
+        history
+            .0
+            .iter()
+            .map(|(at, values)| (*at, values[0]))
+            .collect::<Vec<_>>()
+    };
+    let sums = [(70_000, 1.0), (80_000, 2.0), (90_000, 13.0)];
+    assert_eq!(line(&snapshot.history), sums);
+    let of_stream = |name| {
+        line(
+            &snapshot
+                .streams
+                .iter()
+                .find(|row| row.name == name)
+                .unwrap()
+                .history,
+        )
+    };
+    assert_eq!(of_stream("R3"), sums);
+    assert_eq!(of_stream("R1"), [(70_000, 0.0), (95_000, 0.0)]);
 }
 
 #[test]
@@ -146,21 +191,24 @@ fn rates_are_unknown_until_the_second_sample_and_after_a_reset() {
     assert_eq!(rates(&snapshot), (Some(100.0), Some(50.0)));
     snapshot = Snapshot::merge(&at(2), &snapshot, 4000);
     assert_eq!(rates(&snapshot), (None, None));
-    for second in 5..200 {
-        snapshot = Snapshot::merge(&at(2), &snapshot, second * 1000);
+    for second in 5..5000 {
+        snapshot = Snapshot::merge(
+            &at(second * second),
+            &snapshot,
+            i64::try_from(second).unwrap() * 1000,
+        );
     }
-    assert_eq!(
-        (snapshot.history.0.len(), snapshot.streams[0].history.0.len()),
-        (100, 100)
-    );
+    let history = &snapshot.history.0;
+    assert_eq!(history.back().unwrap().0 - history[0].0, 3_600_000);
+    assert!(history.len() < 400, "{}", history.len());
 }
 
 #[test]
 fn a_server_without_jetstream_is_remembered_for_a_while() {
-    let core = |name: &str| from_page::<Report>(&json!({"server": {"server_name": name}}));
+    let core = |name: &str| from_page::<Report>(&json!({"server": {"server_name": name}, "findings": []}));
     let both = first(&answers(vec![core("a"), core("b")]));
     let soon = Snapshot::merge(&answers(vec![core("a")]), &both, 5000);
-    assert_eq!(problems(&soon), ["server offline b"]);
+    assert_eq!(problems(&soon), ["server_offline b"]);
     assert!(
         Snapshot::merge(&answers(vec![core("a")]), &soon, 700_000)
             .findings
@@ -173,7 +221,7 @@ fn equal_names_in_two_domains_are_two_streams() {
     let leaf = |domain: &str| {
         let replicas = json!([{"account": "A", "config": {"name": "S"}, "is_leader": true}]);
         from_page::<Report>(
-            &json!({"server": {"server_name": domain, "domain": domain}, "replicas": replicas}),
+            &json!({"server": {"server_name": domain, "domain": domain}, "replicas": replicas, "findings": []}),
         )
     };
     let snapshot = first(&answers(vec![leaf("x"), leaf("y")]));

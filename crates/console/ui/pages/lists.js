@@ -1,10 +1,11 @@
 // The pages that list servers, streams, consumers, buckets, object stores and clients.
 
 import { href } from "../api.js";
-import { CLIENTS, CONSUMERS, CONSUMER_STATES, LINKS, SERVERS, consumerKey, streamColumns } from "../columns.js";
+import { CLIENTS, CLOSED_CLIENTS, CONSUMERS, CONSUMER_STATES, LINKS, SERVERS, clientKey, consumerKey, linkKey, streamColumns, streamKey } from "../columns.js";
 import { h, update } from "../dom.js";
 import { currentAccount, editLink } from "../login.js";
 import { table } from "../table.js";
+import { stack } from "../views.js";
 import { KINDS } from "./fields.js";
 import { topology } from "./topology.js";
 
@@ -36,7 +37,7 @@ const streamsOf = (page, title, kind) => (params) => {
     fixed: kind === "stream" ? {} : { kind },
     columns: streamColumns(kind),
     states: STREAM_STATES,
-    key: (s) => JSON.stringify([s.site, s.account, s.name]),
+    key: streamKey,
   });
   function refresh() {
     update(control, editLink(currentAccount(), `New ${KINDS[kind].noun}`, href("edit", { kind })));
@@ -54,16 +55,15 @@ export const consumersPage = (params) =>
   table({ ...asPage("consumers", "Consumers", params), columns: CONSUMERS, states: CONSUMER_STATES, key: consumerKey });
 
 /** @type {Page} */
-export const clientsPage = (params) =>
-  table({ ...asPage("clients", "Clients", params), columns: CLIENTS, states: ["slow", "ok"], key: (c) => `${c.server} ${c.cid}` });
+export const clientsPage = (params) => stack(
+  table({ ...asPage("clients", "Clients", params), columns: CLIENTS, states: ["slow", "ok"], key: clientKey }),
+  table({ endpoint: "closed", noun: "disconnected clients", heading: h("h2", {}, "Recently disconnected"), columns: CLOSED_CLIENTS, key: clientKey }));
 
 /** @type {Page} */
 export function serversPage(params) {
   const states = ["offline", "silent", "outdated", "unhealthy", "ok"];
-  const parts = [
+  return stack(
     table({ ...asPage("servers", "Servers", params), columns: SERVERS, states, key: (s) => s.name }),
     topology(),
-    table({ endpoint: "links", noun: "links", heading: h("h2", {}, "Links"), columns: LINKS, key: (l) => JSON.stringify([l.server, l.kind, l.remote, l.account]) }),
-  ];
-  return { element: h("div", {}, ...parts.map((part) => part.element)), refresh: () => Promise.all(parts.map((part) => part.refresh())) };
+    table({ endpoint: "links", noun: "links", heading: h("h2", {}, "Links"), columns: LINKS, key: linkKey }));
 }

@@ -1,36 +1,37 @@
 // The first page: throughput, the grouped problems, and the picture of the servers.
 
-import { streamHref } from "../api.js";
+import { consumerHref, href, streamHref } from "../api.js";
 import { chartTile, tile } from "../chart.js";
 import { h, section, update } from "../dom.js";
 import { bytes, capitalize, count, exact, plural, rate, sentence } from "../format.js";
-import { describe } from "../sentences.js";
+import { describe, nameOf } from "../sentences.js";
 import { topology } from "./topology.js";
 
 /** @typedef {import("../types.js").Finding} Finding */
 
-/** @type {(subject: string, example: Finding["examples"][0]) => HTMLElement} */
-function exampleLink(subject, example) {
-  if (!example.stream) return h("span", {}, example.name);
-  const isConsumer = subject === "consumer";
-  return h("a", { href: streamHref(example, example.stream, { q: isConsumer ? example.name : "" }) },
-    isConsumer ? `${example.stream} › ${example.name}` : example.name);
+/** @type {(scope: Finding["scope"], example: Finding["examples"][0]) => HTMLElement} */
+function exampleLink(scope, example) {
+  const { site, account = "", stream = "" } = example;
+  const name = nameOf(scope, example);
+  if (scope === "stream") return h("a", { href: streamHref({ site, account }, stream) }, name);
+  if (scope === "consumer") return h("a", { href: consumerHref({ site, account, stream, name }) }, `${stream} › ${name}`);
+  return h("a", { href: href(scope, { name: scope === "account" ? account : name }) }, name);
 }
 
 /** @param {Finding} finding */
 function findingItem(finding) {
-  const { subject, problem, examples } = finding;
-  const { tone, title, text, list } = describe(finding);
+  const { id, scope, advice, examples } = finding;
+  const { tone, title } = describe(finding);
   const [first] = examples;
-  const isShared = examples.every((example) => example.text === first.text);
-  const detail = first.text && (isShared ? sentence(first.text) : `${first.name}: ${first.text}.`);
-  const hasNames = finding.count > 1 || first.stream;
+  const isShared = examples.every((example) => example.cause === first.cause);
+  const detail = first.cause && (isShared ? sentence(first.cause) : `${nameOf(scope, first)}: ${first.cause}.`);
   const more = finding.count - examples.length;
-  return h("li", { class: tone, "data-key": `${subject} ${problem}` },
+  return h("li", { class: tone, "data-key": id },
     h("h3", {}, capitalize(title)),
-    h("p", { class: "muted" }, [detail, text, sentence(first.advice)].filter(Boolean).join(" ")),
-    hasNames && h("p", { class: "names" }, ...examples.map((example) => exampleLink(subject, example)),
-      more > 0 && h(list ? "a" : "span", { href: list }, `and ${exact(more)} more`)));
+    h("p", { class: "muted" }, [detail, advice].filter(Boolean).join(" ")),
+    scope !== "cluster" && h("p", { class: "names" }, ...examples.map((example) => exampleLink(scope, example)),
+      more > 0 && h("a", { href: href(scope === "account" ? "capacity" : `${scope}s`, { finding: id }) }, `and ${exact(more)} more`)),
+    id !== "incomplete" && h("p", { class: "small muted" }, `In the manual: findings.md#${id}`));
 }
 
 /** @returns {import("../types.js").View} */
@@ -49,7 +50,7 @@ export function overviewPage() {
         chartTile("Writes to streams", history, 2, rate));
       update(problems, findings.length
         ? h("ul", { class: "findings", id: "findings" }, ...findings.map(findingItem))
-        : h("p", { class: "empty" }, "All servers answer, and nothing is offline, slow or stalled."));
+        : h("p", { class: "empty" }, "All servers answer, and none has a finding."));
       return picture.refresh();
     },
   };

@@ -9,11 +9,17 @@ use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::Request;
 
+/// Returns a stream's info with the publishes that it has refused.
+pub(super) const STREAM_EXPLAIN: &str = "STREAM.EXPLAIN";
+
 /// Parses the subject of an API call. [`ApiCall`] is closed, so each later call counts as one that goes to the same server:
-/// STREAM.FILL as STREAM.PURGE, and the calls about dead letters as CONSUMER.INFO.
+/// STREAM.EXPLAIN as STREAM.INFO, STREAM.FILL as STREAM.PURGE, and the calls about dead letters as CONSUMER.INFO.
 pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
     let names_of = |call| suffix.strip_prefix(call)?.strip_prefix('.');
     ApiCall::parse(suffix).or_else(|| {
+        if let Some(stream) = names_of(STREAM_EXPLAIN) {
+            return (!stream.contains('.')).then_some(ApiCall::StreamInfo { stream });
+        }
         if let Some(stream) = names_of(FILL) {
             return (!stream.contains('.')).then_some(ApiCall::StreamPurge { stream });
         }

@@ -1,6 +1,6 @@
 //! Consumer requests: info, list, delete, pause, unpin and reset. They run in the stream's task.
 
-use natterjack_jetstream::consumer::{Reason, check_group_name};
+use natterjack_jetstream::consumer::check_group_name;
 use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::extensions::ConsumerStatus;
@@ -10,6 +10,7 @@ use natterjack_net::clock;
 
 use super::list::page;
 use super::{Request, StreamApiRequest};
+use crate::stream::findings;
 use crate::stream::task::proposals::Proposals;
 use crate::stream::task::{StreamContext, StreamTask};
 use crate::time;
@@ -108,10 +109,8 @@ impl StreamApiRequest {
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut json = self.info_response(cx, id, info);
         if self.request.suffix.starts_with("CONSUMER.EXPLAIN.") {
-            let reasons = cx.group.consumers().explain(id, now);
-            let reason =
-                |r: &Reason| serde_json::json!({"reason": r.name, "text": r.text, "advice": r.advice});
-            let reasons: serde_json::Value = reasons.iter().map(reason).collect();
+            let explanation =
+                serde_json::to_vec(&findings::explain(&mut cx.group, id, now)).unwrap_or_default();
             // Remove the closing brace to append a field. The info object is never empty.
             json.pop();
             if let Some(status) = cx
@@ -124,7 +123,8 @@ impl StreamApiRequest {
                 json.push(b',');
                 json.extend_from_slice(&fields[1..fields.len() - 1]);
             }
-            json.extend_from_slice(format!(",\"reasons\":{reasons}}}").as_bytes());
+            json.push(b',');
+            json.extend(explanation.iter().skip(1));
         }
         Ok(json)
     }

@@ -73,11 +73,12 @@ impl Limits {
 }
 
 /// Subject prefixes of info requests, which have a separate queue in nats-server.
-const INFO_PREFIXES: [&str; 8] = [
+const INFO_PREFIXES: [&str; 9] = [
     "INFO",
     "STREAM.NAMES",
     "STREAM.LIST",
     "STREAM.INFO.",
+    "STREAM.EXPLAIN.",
     "CONSUMER.INFO.",
     "CONSUMER.EXPLAIN.",
     "CONSUMER.NAMES.",

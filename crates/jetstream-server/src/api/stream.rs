@@ -168,6 +168,16 @@ impl ApiTask {
 }
 
 impl StreamApiRequest {
+    pub(super) fn explain_stream(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
+        let mut json = self.stream_info(cx)?;
+        if let Some(refusals) = cx.stream.activity.refusals() {
+            // Replaces the info's closing brace.
+            json.pop();
+            json.extend_from_slice(format!(",\"refused\":{}}}", serde_json::json!(refusals)).as_bytes());
+        }
+        Ok(json)
+    }
+
     pub(super) fn stream_info(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
         let params: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
         let mut info = cx.group.info(time::now());

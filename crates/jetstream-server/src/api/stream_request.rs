@@ -7,7 +7,7 @@ use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
 use natterjack_jsapi::{ApiCall, ApiError, json, response};
 use natterjack_net::spawn::run_blocking;
 
-use super::calls::StreamCall;
+use super::calls::{STREAM_EXPLAIN, StreamCall};
 use super::create_consumer::ConsumerCreation;
 use super::{Request, audit, encode_error};
 use crate::account::JsAccount;
@@ -82,6 +82,9 @@ impl StreamApiRequest {
 
     fn dispatch(self, call: StreamCall, task: &mut StreamTask) {
         let result = match call {
+            StreamCall::Info if self.request.suffix.starts_with(STREAM_EXPLAIN) => {
+                self.explain_stream(&mut task.cx)
+            }
             StreamCall::Info => self.stream_info(&mut task.cx),
             StreamCall::Purge if self.request.is_fill() => return self.fill(task),
             StreamCall::Purge => return self.purge(task),

@@ -51,8 +51,8 @@ pub struct StreamAvailability {
     pub replicas_configured: usize,
     /// Number of voting replicas on online servers.
     pub replicas_online: usize,
-    /// Number of consumers with a raft group of their own that has no quorum.
-    pub consumers_without_quorum: usize,
+    /// The consumers with a raft group of their own that has no quorum.
+    pub consumers_without_quorum: Vec<String>,
     /// On the leader, each follower's name and the number of log entries that it lacks.
     pub lags: Vec<(String, u64)>,
 }
@@ -122,19 +122,19 @@ impl<F: Fn(ServerId, u64) -> bool> Servers<F> {
             has_quorum,
             replicas_configured: usize::try_from(assigned.config.num_replicas).unwrap_or(0).max(1),
             replicas_online: self.online.iter().filter(|id| members.is_voter(**id)).count(),
-            consumers_without_quorum: 0,
+            consumers_without_quorum: Vec::new(),
             lags: followers
                 .map(|(id, at)| (self.name(*id), index(status.last).saturating_sub(index(*at))))
                 .collect(),
         }
     }
 
-    fn consumers_without_quorum(&self, stream: &Stream) -> usize {
+    fn consumers_without_quorum(&self, stream: &Stream) -> Vec<String> {
         let groups = stream.consumer_groups.lock();
-        let members = groups
+        let lost = groups
             .iter()
-            .map(|group| Members::voting(group.servers.iter().copied()));
-        members.filter(|members| !self.has_quorum(members)).count()
+            .filter(|group| !self.has_quorum(&Members::voting(group.servers.iter().copied())));
+        lost.map(|group| group.consumer.clone()).collect()
     }
 }
 
@@ -161,7 +161,7 @@ impl ClusterNode {
             let is_reported = status.leads || servers.reports_in_place_of_leader(assigned, reports_servers);
             is_reported.then(|| StreamAvailability {
                 consumers_without_quorum: stream
-                    .map_or(0, |stream| servers.consumers_without_quorum(&stream)),
+                    .map_or_else(Vec::new, |stream| servers.consumers_without_quorum(&stream)),
                 ..servers.describe(assigned, &status)
             })
         });

@@ -20,6 +20,7 @@ use natterjack_ordering::target;
 
 use super::commit_waiters::CommitWaiters;
 use super::dead_letters::DeadLetterInbox;
+use super::findings::Activity;
 use crate::host::Host;
 use crate::timings::Stopwatch;
 
@@ -40,6 +41,8 @@ pub(crate) struct Outbox {
     pub(crate) moved_pulls: Option<Vec<(u32, WaitingPulls)>>,
     /// Set in the outbox of a stream's task.
     pub(super) dead_letters: Option<DeadLetterInbox>,
+    /// Set in the outbox of a stream's task.
+    pub(super) activity: Option<Arc<Activity>>,
     pub(crate) commits: CommitWaiters,
 }
 
@@ -53,6 +56,7 @@ impl Outbox {
             stopwatch: Stopwatch::default(),
             moved_pulls: None,
             dead_letters: None,
+            activity: None,
             commits: CommitWaiters::default(),
         }
     }
@@ -196,6 +200,9 @@ impl Effects for Outbox {
         if let Some(backpressure) = backpressure.filter(|backpressure| backpressure.is_full()) {
             self.blocked.push((delivery.to.into(), backpressure));
         }
+        if let Some(activity) = &self.activity {
+            activity.count_delivery();
+        }
         if is_delivered {
             SendResult::Taken { bytes }
         } else {
@@ -291,6 +298,12 @@ impl Effects for Outbox {
             }
         } else if log::passes_rate_limit(&text) {
             tracing::error!("{text} server");
+        }
+    }
+
+    fn refused(&mut self, error: &ApiError) {
+        if let Some(activity) = &self.activity {
+            activity.count_refusal(error);
         }
     }
 

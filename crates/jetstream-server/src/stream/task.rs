@@ -116,6 +116,7 @@ impl StreamTask {
         let is_follower = matches!(log, Log::Member(_));
         stream.is_lagging.store(is_follower, Ordering::Relaxed);
         outbox.moved_pulls = is_follower.then(Vec::new);
+        outbox.activity = Some(Arc::clone(&stream.activity));
         outbox.dead_letters = Some(DeadLetterInbox::new(stream, &outbox.dispatcher.account));
         let mut task = Self {
             consumer_groups: ConsumerGroups::new(&log),

@@ -46,7 +46,7 @@ impl From<AckEffects> for AckOutcome {
     }
 }
 
-/// Acknowledgements that a consumer has received since this server began to serve it, for metrics.
+/// How deliveries have ended since this server began to serve a consumer, for monitoring.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -54,6 +54,12 @@ pub struct AckCounts {
     pub acks: u64,
     pub naks: u64,
     pub terms: u64,
+    /// Messages that reached `max_deliver` and have no dead letter.
+    pub given_up: u64,
+    /// When the latest of them did, nanoseconds since 1970.
+    pub last_given_up_ns: i64,
+    /// When the latest dead letter was stored.
+    pub last_dead_letter_ns: i64,
 }
 
 impl AckCounts {

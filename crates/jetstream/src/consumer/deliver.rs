@@ -230,10 +230,15 @@ impl Consumer {
     }
 
     pub(crate) fn on_max_deliver(&mut self, now: Now, sseq: u64, count: u64, fx: &mut dyn Effects) {
-        if self.state.pending.contains(sseq) {
+        let is_pending = self.state.pending.contains(sseq);
+        if is_pending {
             self.advise_max_deliver(now, sseq, count, fx);
         }
         if !self.mark_dead(sseq, None) {
+            if is_pending {
+                self.ack_counts.given_up = self.ack_counts.given_up.saturating_add(1);
+                self.ack_counts.last_given_up_ns = now.wall_ns;
+            }
             self.change(Change::MaxDeliverReached { sseq, count });
         }
         self.urgent = true;

@@ -146,7 +146,10 @@ impl StreamGroup {
                 self.on_fast_duplicate(seq, position, reply, fx);
                 return Ok(());
             }
-            Verdict::Refused(error) => return self.fail_fast(position, reply, error, fx),
+            Verdict::Refused(error) => {
+                self.report_refusal(&error, fx);
+                return self.fail_fast(position, reply, error, fx);
+            }
         }
         if position.op == Op::Commit {
             self.end_fast(position, reply, fx);

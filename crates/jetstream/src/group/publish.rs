@@ -74,10 +74,8 @@ impl StreamGroup {
         } else {
             self.decide(now, message)
         };
-        if let Verdict::Refused(error) = &verdict
-            && [errors::ACCOUNT_RESOURCES_EXCEEDED, errors::INSUFFICIENT_RESOURCES].contains(error)
-        {
-            fx.out_of_room(error, self.stream.config.storage);
+        if let Verdict::Refused(error) = &verdict {
+            self.report_refusal(error, fx);
         }
         let reply = message.reply.filter(|_| !self.stream.config.no_ack || is_letter);
         // MQTT subscribers receive a retained message before it is stored; one that comes too late for that must find it.
@@ -141,6 +139,14 @@ impl StreamGroup {
         interest_in(self.stream.config.retention, &mut self.consumers)(subject)
     }
 
+    /// Reports a rejection to the log and to monitoring, whether or not the publisher waits for a reply.
+    pub(super) fn report_refusal(&self, error: &ApiError, fx: &mut dyn Effects) {
+        if [errors::ACCOUNT_RESOURCES_EXCEEDED, errors::INSUFFICIENT_RESOURCES].contains(error) {
+            fx.out_of_room(error, self.stream.config.storage);
+        }
+        fx.refused(error);
+    }
+
     pub(super) fn refuse_publish(&mut self, reply: &[u8], error: &ApiError, fx: &mut dyn Effects) {
         self.json.clear();
         pub_ack::refused(&mut self.json, &self.names.stream, error);
@@ -200,6 +206,9 @@ impl StreamGroup {
             &mut self.batch,
             &mut interest_in(retention, &mut self.consumers),
         );
+        if let Err(error) = &done {
+            self.report_refusal(error, fx);
+        }
         let Some(reply) = reply else {
             self.last_awaited = self.stream.overlay.last_seq;
             return;

@@ -1,9 +1,11 @@
 //! `/ui`: the routes of the web console. Its files and the logic of its pages are in `natterjack-console`.
 
+mod client;
 mod collect;
 mod feeds;
 pub(super) mod index;
 mod login;
+pub(crate) mod recorder;
 mod report;
 
 use std::net::SocketAddr;
@@ -18,7 +20,9 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode};
 use natterjack_console::api::{self, Answer};
+use natterjack_console::recording::Recording;
 use natterjack_console::{Failure, assets};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -26,10 +30,11 @@ pub(crate) use self::collect::send_report;
 use super::query::Query;
 use crate::server::Server;
 
-/// The console's state in a server. Its parts are empty while nobody uses the console.
+/// The console's state in a server. All but the recording is empty while nobody uses the console.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     cache: collect::Cache,
+    recording: Mutex<Recording>,
     challenges: login::Challenges,
     feeds: feeds::Feeds,
 }
@@ -67,6 +72,10 @@ pub(super) async fn handle(
         (_, Some(endpoint)) => {
             let query = Query::parse(request.uri().query().unwrap_or_default());
             query_cluster(server, endpoint, query).await
+        }
+        ("/ui/api/client", _) => {
+            let query = Query::parse(request.uri().query().unwrap_or_default());
+            client::details(server, &query).await.map(Answer::Json)
         }
         ("/ui/messages", _) if is_post => login::handle(server, request, client).await.map(Answer::Json),
         ("/ui/messages", _) => Ok(Answer::Json(login::availability(&server.broker, client))),

@@ -124,7 +124,7 @@ async fn stream(server: &Server, stream: &Stream, include: Include) -> Value {
 }
 
 /// The usage of `accounts`. In a cluster it is that of all servers, to which their limits apply.
-async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
+pub(super) async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
     let jetstream = server.jetstream();
     match jetstream.as_ref().and_then(|jetstream| jetstream.cluster_node()) {
         Some(node) => node.usage().account_infos(accounts).await,

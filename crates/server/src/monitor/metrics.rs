@@ -3,6 +3,7 @@
 
 mod cluster;
 mod exporter;
+mod findings;
 mod streams;
 mod text;
 
@@ -29,14 +30,37 @@ pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 const BLOCKING_ROWS_MIN: usize = 200;
 const PREFIX_BYTES_MAX: usize = 64;
 
-/// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server, and `consumers=false` those of single
-/// consumers.
+/// The consumers that have series of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Consumers {
+    None,
+    /// The default. Ephemeral consumers would leave series under random names in Prometheus.
+    Durable,
+    All,
+}
+
+impl Consumers {
+    fn parse(query: &Query) -> Result<Self, HttpError> {
+        Ok(match query.text("consumers") {
+            Some("all") => Self::All,
+            Some(_) if !query.flag("consumers")? => Self::None,
+            _ => Self::Durable,
+        })
+    }
+
+    fn includes(self, is_ephemeral: bool) -> bool {
+        self == Self::All || (self == Self::Durable && !is_ephemeral)
+    }
+}
+
+/// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
 pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpError> {
-    let each_consumer = query.text("consumers").is_none() || query.flag("consumers")?;
+    let consumers = Consumers::parse(query)?;
     let mut page = Metrics::default();
     page.exporter_prefix = exporter_prefix(query)?;
     put_process(&mut page, &server.broker);
     put_server(&mut page, &server.broker);
+    findings::put(&mut page, server, consumers).await;
     if let Some(jetstream) = server.jetstream() {
         let availability = jetstream.availability();
         let has_leaders = availability.streams.iter().all(|stream| stream.has_leader);
@@ -48,15 +72,15 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
             cluster::put(&mut page, &availability);
             streams::put_replicas(&mut page, &jetstream);
         });
-        if each_consumer {
-            streams::put_consumers(&mut page, &jetstream).await;
+        if consumers != Consumers::None {
+            streams::put_consumers(&mut page, &jetstream, consumers).await;
         }
     } else if server.broker.config.load().options.jetstream.enabled {
         // JetStream has stopped, for example because this server was removed from its cluster.
         put_health(&mut page, false);
     }
     if query.text("names") != Some("own") {
-        exporter::put(&mut page, server, query.flag("connz_detailed")?, each_consumer).await?;
+        exporter::put(&mut page, server, query.flag("connz_detailed")?, consumers).await?;
     }
     Ok(page.into_text())
 }
@@ -274,6 +298,16 @@ fn put_usage(page: &mut Metrics, jetstream: &JetStream) {
         "jetstream_storage_bytes",
         "Storage used by streams.",
         total(|i| i.storage),
+    );
+    page.single(
+        "jetstream_memory_limit_bytes",
+        "The server's max_memory_store.",
+        jetstream.memory_max(),
+    );
+    page.single(
+        "jetstream_storage_limit_bytes",
+        "The server's max_file_store.",
+        jetstream.store_max(),
     );
     page.single(
         "jetstream_api_requests_total",

@@ -5,6 +5,7 @@ mod connections;
 pub(crate) mod connz;
 pub(crate) mod console;
 pub(crate) mod cpu;
+pub(crate) mod findingz;
 pub(crate) mod healthz;
 pub(crate) mod jsz;
 mod links;
@@ -43,7 +44,7 @@ use query::Query;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// The endpoints counted in `http_req_stats` of `/varz`.
-const COUNTED_PATHS: [&str; 13] = [
+const COUNTED_PATHS: [&str; 14] = [
     "/",
     "/varz",
     "/connz",
@@ -56,6 +57,7 @@ const COUNTED_PATHS: [&str; 13] = [
     "/jsz",
     "/healthz",
     "/slowz",
+    "/findingz",
     "/debug/vars",
 ];
 
@@ -209,6 +211,7 @@ async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
         },
         "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
         "/slowz" => slowz::page(server, &query).await.map(Page::Json),
+        "/findingz" => findingz::page(server).await.map(Page::Json),
         "/ipqueuesz" => queues::page(server, &query).map(Page::Json),
         "/raftz" => Ok(match raftz::page(server, &query) {
             (StatusCode::OK, page) => Page::Json(page),

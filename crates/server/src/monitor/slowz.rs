@@ -112,9 +112,11 @@ fn consumer(account: &str, waiting: &BackloggedConsumer, now: GoTime) -> Option<
     if now.0.saturating_sub(since) < threshold && !waiting.has_failing_dead_letters {
         return None;
     }
+    // A consumer that is listed for its dead letters may have delivered everything, which is no fault.
     let mut reasons: Vec<Value> = waiting
         .reasons
         .iter()
+        .filter(|reason| reason.name != "nothing_pending")
         .map(|reason| json!({"reason": reason.name, "text": reason.text, "advice": reason.advice}))
         .collect();
     if !is_stalled {
@@ -152,24 +154,19 @@ fn connections(broker: &Broker) -> Vec<Arc<Conn>> {
     all
 }
 
-/// Builds `/slowz`.
-pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
-    let limit = query.number("limit", DEFAULT_LIMIT)?;
-    let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
-    let limit = limit.unwrap_or(1024);
-    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(&server.broker)
+/// The lists `clients` and `closed_clients`, with at most `limit` entries each.
+pub(super) fn clients(broker: &Broker, limit: usize) -> Value {
+    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(broker)
         .into_iter()
         .filter_map(|conn| Some((conn.outbound.backlog_since()?, conn)))
         .filter(|(since, _)| since.elapsed() >= SLOW_CLIENT_THRESHOLD)
         .collect();
     clients.sort_unstable_by_key(|(since, conn)| (*since, conn.id));
     let slow = clients.iter().take(limit);
-    let slow: Vec<Value> = slow
-        .map(|(since, conn)| client(conn, *since, &server.broker))
-        .collect();
+    let slow: Vec<Value> = slow.map(|(since, conn)| client(conn, *since, broker)).collect();
 
     let mut closed_clients = Vec::new();
-    server.broker.for_each_closed(|e| {
+    broker.for_each_closed(|e| {
         let state = e.conn.state.lock();
         if let (Some(reason), Some(stopped)) = (state.reason.filter(|r| r.is_slow()), state.stopped) {
             closed_clients.push((stopped, reason, Arc::clone(&e.conn)));
@@ -180,6 +177,15 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpEr
         .map(|(stopped, reason, conn)| closed(conn, *reason, *stopped))
         .collect();
 
+    json!({"clients": slow, "closed_clients": closed_clients})
+}
+
+/// Builds `/slowz`.
+pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
+    let limit = query.number("limit", DEFAULT_LIMIT)?;
+    let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
+    let limit = limit.unwrap_or(1024);
+    let mut page = clients(&server.broker, limit);
     let mut consumers = Vec::new();
     let accounts = server.jetstream().map(|jetstream| jetstream.accounts());
     for account in accounts.unwrap_or_default() {
@@ -194,6 +200,6 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpEr
         }
     }
     consumers.truncate(limit);
-    let rest = json!({"clients": slow, "consumers": consumers, "closed_clients": closed_clients});
-    Ok(with_server_id(&server.broker, rest))
+    page["consumers"] = consumers.into();
+    Ok(with_server_id(&server.broker, page))
 }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::options::Options;
 use super::stats;
 use crate::monitor::{
-    HttpError, accountz, connz, console, healthz, json_page, jsz, queues, raftz, slowz, varz,
+    HttpError, accountz, connz, console, findingz, healthz, json_page, jsz, queues, raftz, slowz, varz,
 };
 use crate::process::lame_duck;
 use crate::reload;
@@ -249,6 +249,7 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
         "JSZ" if jsz::is_filtered_by_leader_only(&server, &query).is_ok_and(|passes| passes) => {}
         "JSZ" => requester.spawn_response(async move |server| jsz::page(&server, &query).await),
         "SLOWZ" => requester.spawn_response(async move |server| slowz::page(&server, &query).await),
+        "FINDINGZ" => requester.spawn_response(async move |server| findingz::page(&server).await),
         "HEALTHZ" if query.text("consumer").is_some() => requester.spawn_response(async move |server| {
             let (status, body) = healthz::check_with_consumer(&server, &query, false).await;
             Ok::<_, HttpError>(health(status.as_u16(), &body))

@@ -1,4 +1,5 @@
-# Input for `promtool test rules`. Each case lists all alerts that fire, so it also shows that the others do not.
+# Input for `promtool test rules`, for the alerts that read more than a finding.
+# Each case lists all alerts that fire, so it also shows that the others do not.
 rule_files: [../../../../crates/server/docs/alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -11,24 +12,19 @@ tests:
       - { series: 'natterjack_meta_has_leader{job="c", instance="n1"}', values: 1 1 0 1x27 }
       - { series: 'natterjack_meta_elections_total{job="c", instance="n1"}', values: 0 0 0 1x27 }
       - { series: 'natterjack_server_online{job="c", instance="n1", server="n2"}', values: 1x30 }
-      - { series: 'natterjack_jetstream_healthy{job="c", instance="n1"}', values: 1 1 0 1x27 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="S"}', values: 1 1 0 1x27 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
       - { series: 'natterjack_stream_elections_total{job="c", instance="n1", account="A", stream="S"}', values: 0 0 0 1x27 }
-      - { series: 'natterjack_stream_replica_lag_entries{job="c", instance="n1", server="n2", account="A", stream="S"}', values: 20x30 }
       - { series: 'natterjack_consumer_ack_pending_messages{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 5x30 }
       - { series: 'natterjack_consumer_acks_total{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 0+9x30 }
       - { series: 'natterjack_jetstream_full{job="c", instance="n1"}', values: 0x30 }
       - { series: 'natterjack_jetstream_poisoned{job="c", instance="n1"}', values: 0x30 }
       - { series: 'natterjack_jetstream_damage_reports{job="c", instance="n1"}', values: 0x30 }
-      - { series: 'natterjack_slow_consumers_total{job="c", instance="n1"}', values: 0x30 }
-      - { series: 'natterjack_stream_lost_messages{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
-      - { series: 'natterjack_stream_consumers_without_quorum{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="0.01"}', values: 0+100x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="0.1"}', values: 0+100x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="+Inf"}', values: 0+100x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="no_meta_leader"}', values: _ _ 1 stale }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="stream_unavailable", account="A", stream="S"}', values: _ _ 1 stale }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 2m
@@ -49,14 +45,12 @@ tests:
       - { series: 'natterjack_server_online{job="c", instance="n1", server="n3"}', values: 0x30 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="S"}', values: 2x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="R1"}', values: 0x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="R1"}', values: 0x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="R1"}', values: 0x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="R1"}', values: 1x30 }
-      - { series: 'natterjack_stream_replica_lag_entries{job="c", instance="n1", server="n3", account="A", stream="S"}', values: 5000x30 }
-      - { series: 'natterjack_stream_consumers_without_quorum{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="server_offline", server="n3"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="offline_replicas", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="stream_unavailable", account="A", stream="R1"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="consumer_unavailable", account="A", stream="S"}', values: 1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -73,16 +67,17 @@ tests:
           - exp_labels: { job: c, account: A, stream: R1, severity: critical }
             exp_annotations:
               summary: "Stream 'A > R1' refuses messages: too many of its replicas are offline."
+              runbook: findings.md#stream_unavailable
 
   - name: two of three servers are dead
     interval: 1m
     input_series:
       - { series: 'natterjack_meta_has_leader{job="c", instance="n1"}', values: 0x30 }
-      - { series: 'natterjack_jetstream_healthy{job="c", instance="n1"}', values: 0x30 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="no_meta_leader"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="stream_unavailable", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="server_unhealthy", server="n1"}', values: 1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 6m
@@ -100,14 +95,13 @@ tests:
       - { series: 'natterjack_server_online{job="c", instance="n3", server="n1"}', values: 0x30 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="S"}', values: 2x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
       - { series: 'natterjack_stream_has_leader{job="c", instance="n3", account="A", stream="S"}', values: 0x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n3", account="A", stream="S"}', values: 0x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n3", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n3", account="A", stream="S"}', values: 3x30 }
-      - { series: 'natterjack_stream_consumers_without_quorum{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
-      - { series: 'natterjack_stream_consumers_without_quorum{job="c", instance="n3", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n3", finding="no_meta_leader"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n3", finding="server_offline", server="n1"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n3", finding="stream_unavailable", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n3", finding="consumer_unavailable", account="A", stream="S"}', values: 1x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="offline_replicas", account="A", stream="S"}', values: 1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 6m
@@ -120,22 +114,20 @@ tests:
     input_series:
       - { series: 'natterjack_stream_has_leader{job="c", instance="n1", account="A", stream="S"}', values: 0x30 }
       - { series: 'natterjack_stream_has_quorum{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
-      - { series: 'natterjack_stream_replicas_online{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
-      - { series: 'natterjack_stream_replicas_configured{job="c", instance="n1", account="A", stream="S"}', values: 3x30 }
+      - { series: 'natterjack_finding{job="c", instance="n1", finding="stream_unavailable", account="A", stream="S"}', values: 1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 2m
         exp_samples:
           - { labels: '{alertname="NatterjackStreamWithoutLeader", account="A", stream="S"}', value: 1 }
 
-  - name: leaders alternate between two servers and a replica lags
+  - name: leaders alternate between two servers
     interval: 1m
     input_series:
       - { series: 'natterjack_meta_elections_total{job="c", instance="n1"}', values: 0+0.25x30 }
       - { series: 'natterjack_meta_elections_total{job="c", instance="n2"}', values: 0+0.25x30 }
       - { series: 'natterjack_stream_elections_total{job="c", instance="n1", account="A", stream="S"}', values: 0+0.25x30 }
       - { series: 'natterjack_stream_elections_total{job="c", instance="n2", account="A", stream="S"}', values: 0+0.25x30 }
-      - { series: 'natterjack_stream_replica_lag_entries{job="c", instance="n1", server="n2", account="A", stream="S"}', values: 5000x30 }
       - { series: 'natterjack_server_online{job="c", instance="n1", server="n2"}', values: 1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
@@ -143,22 +135,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="NatterjackFrequentMetaElections"}', value: 1 }
           - { labels: '{alertname="NatterjackFrequentStreamElections", account="A", stream="S"}', value: 1 }
-          - { labels: '{alertname="NatterjackReplicaLagging", account="A", stream="S", server="n2"}', value: 1 }
 
-  - name: clients are stuck
+  - name: a worker acknowledges nothing
     interval: 1m
     input_series:
       - { series: 'natterjack_consumer_ack_pending_messages{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 5x30 }
       - { series: 'natterjack_consumer_acks_total{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 7x30 }
-      - { series: 'natterjack_consumer_dead_letter_failures_total{job="c", instance="n1", account="A", stream="S", consumer="D"}', values: 0+4x30 }
-      - { series: 'natterjack_slow_consumers_total{job="c", instance="n1"}', values: 0+1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
           - { labels: '{alertname="NatterjackConsumerNotAcknowledging", account="A", stream="S", consumer="C"}', value: 1 }
-          - { labels: '{alertname="NatterjackDeadLettersFailing", account="A", stream="S", consumer="D"}', value: 1 }
-          - { labels: '{alertname="NatterjackSlowConsumers", instance="n1"}', value: 1 }
 
   - name: the disk fails
     interval: 1m
@@ -166,7 +153,6 @@ tests:
       - { series: 'natterjack_jetstream_full{job="c", instance="n1"}', values: 1x30 }
       - { series: 'natterjack_jetstream_poisoned{job="c", instance="n1"}', values: 1x30 }
       - { series: 'natterjack_jetstream_damage_reports{job="c", instance="n1"}', values: 1x30 }
-      - { series: 'natterjack_stream_lost_messages{job="c", instance="n1", account="A", stream="S"}', values: 1x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="0.01"}', values: 0+50x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="0.1"}', values: 0+100x30 }
       - { series: 'natterjack_journal_sync_seconds_bucket{job="c", instance="n1", le="+Inf"}', values: 0+100x30 }
@@ -178,4 +164,3 @@ tests:
           - { labels: '{alertname="NatterjackWritesStopped", instance="n1"}', value: 1 }
           - { labels: '{alertname="NatterjackStoreDamaged", instance="n1"}', value: 1 }
           - { labels: '{alertname="NatterjackSlowDisk", instance="n1"}', value: 1 }
-          - { labels: '{alertname="NatterjackMessagesDamaged", account="A", stream="S", instance="n1"}', value: 1 }

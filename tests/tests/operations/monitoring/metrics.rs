@@ -1,7 +1,7 @@
 //! `/metrics` of real servers, and the alert rules and the dashboard that read it.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -80,9 +80,12 @@ async fn the_page_has_the_stores_figures() -> Outcome {
 }
 
 /// A file of the documentation.
-fn documentation(name: &str) -> Outcome<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/server/docs");
-    Ok(std::fs::read_to_string(folder.join(name))?)
+pub(super) fn documentation(name: &str) -> Outcome<String> {
+    Ok(std::fs::read_to_string(documentation_folder().join(name))?)
+}
+
+pub(super) fn documentation_folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/server/docs")
 }
 
 /// Names in `text` that stand behind `before`, as far as they are names.
@@ -101,13 +104,10 @@ async fn the_documentation_knows_every_metric() -> Outcome {
     let mut server = Server::with_config("http_port: -1\n").await?;
     let page = server.page("/metrics").await?;
     let shown = names(&page, "# TYPE natterjack_");
-    let text = documentation("monitoring.md")?;
-    let section = text
-        .split("\n### Cluster metrics")
-        .nth(1)
-        .ok_or("a section on metrics")?;
+    let text = documentation("metrics.md")?;
+    let section = text.split("\n## Findings").nth(1).ok_or("a section on metrics")?;
     let table = section
-        .split("\n### Metrics of the exporter")
+        .split("\n## Metrics of the exporter")
         .next()
         .unwrap_or_default();
     let rows = table.lines().filter(|line| line.starts_with("| `"));
@@ -233,7 +233,9 @@ async fn acknowledge(server: &Server) -> Outcome {
 
 /// Checks that `pages` have a sample of every metric that the alert rules and the dashboard use.
 fn has_all_used_metrics(pages: &str) -> Outcome {
-    let sampled = names(pages, "\nnatterjack_");
+    let mut sampled = names(pages, "\nnatterjack_");
+    // It has no sample while all is well. The tests of the findings see each.
+    sampled.insert("finding".to_owned());
     for text in dashboard_queries()?
         .into_iter()
         .chain([documentation("alerts.yml")?])
@@ -480,10 +482,12 @@ async fn promtool_accepts_the_alert_rules_and_the_dashboards_queries() -> Outcom
     .await?;
     assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
     let (rules, cases) = (documentation("alerts.yml")?, std::fs::read_to_string(cases)?);
-    for alert in rules
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "))
-    {
+    // Those that read only a finding have a test of their own.
+    let others = rules
+        .split("- alert: ")
+        .skip(1)
+        .filter(|alert| !alert.contains("natterjack_finding{"));
+    for alert in others.filter_map(|alert| alert.lines().next()) {
         assert!(
             cases.contains(&format!("alertname=\"{alert}\"")),
             "{alert} fires in no case"

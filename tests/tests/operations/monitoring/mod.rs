@@ -2,6 +2,7 @@
 //! Never tests values that other files test through the API.
 
 mod connections;
+mod findings;
 mod metrics;
 mod slowz;
 mod system;

@@ -46,7 +46,7 @@ pub(crate) fn find(dir: &Path, n: u64) -> Outcome<Option<(PathBuf, usize)>> {
 }
 
 /// Flips a bit of message `n` in the segment that has it.
-fn flip(dir: &Path, n: u64) -> Outcome {
+pub(crate) fn flip(dir: &Path, n: u64) -> Outcome {
     let (path, at) = find(dir, n)?.ok_or_else(|| format!("message {n} is in no segment"))?;
     let file = std::fs::OpenOptions::new().write(true).open(path)?;
     Ok(file.write_all_at(&[body(n).as_bytes()[0] ^ 4], at as u64)?)

@@ -13,8 +13,10 @@ use natterjack_jsapi::{ApiError, GoTime, json};
 use super::Reply;
 use crate::meta::consumer_names::ConsumerNames;
 use crate::stream::task::context::{ConsumerPlacement, StreamContext};
-use crate::stream::{BackloggedConsumer, ConsumerStats};
+use crate::stream::{BackloggedConsumer, ConsumerStats, findings};
 use crate::time;
+use natterjack_findings::consumer::is_ephemeral;
+use natterjack_findings::{Finding, Subject};
 
 /// A question to a stream's task.
 pub(crate) enum Query {
@@ -34,6 +36,11 @@ pub(crate) enum Query {
     BackloggedConsumers {
         min_age_ns: i64,
         reply: Reply<Vec<BackloggedConsumer>>,
+    },
+    /// The findings about the consumers that this server serves. `subject` names the stream.
+    ConsumerFindings {
+        subject: Box<Subject>,
+        reply: Reply<Vec<Finding>>,
     },
     ConsumerPlacement {
         name: String,
@@ -78,6 +85,10 @@ impl Query {
             Self::ConsumerStats(reply) => reply.send(consumer_stats(cx.group.consumers())),
             Self::BackloggedConsumers { min_age_ns, reply } => {
                 reply.send(backlogged_consumers(&mut cx.group, min_age_ns))
+            }
+            Self::ConsumerFindings { subject, reply } => {
+                let ids = local_consumer_ids(cx.group.consumers());
+                reply.send(findings::of_consumers(cx, &ids, &subject));
             }
             Self::ConsumerPlacement { name, reply } => reply.send(cx.consumer_placement(&name)),
             Self::CheckConfig { config, reply } => reply.send(cx.group.check_consumers(&config)),
@@ -124,6 +135,7 @@ fn consumer_stats(consumers: &Consumers) -> Vec<ConsumerStats> {
     let stats = |id| {
         let info = consumers.info(id, now)?;
         Some(ConsumerStats {
+            is_ephemeral: is_ephemeral(&info.config),
             name: info.name,
             pending: info.num_pending,
             ack_pending: info.num_ack_pending.unsigned_abs(),

@@ -158,6 +158,7 @@ impl Consumers {
         if let Some(name) = domain.as_deref().map(str::as_bytes) {
             tracker.letters.stored = tracker.letters.stored.saturating_add(1);
             tracker.end_expiring(sseq);
+            consumer.ack_counts.last_dead_letter_ns = now.wall_ns;
             if *name != *consumer.state.extras().domain && name.len() <= NAME_BYTES_MAX {
                 consumer.change(Change::Domain { name });
             }

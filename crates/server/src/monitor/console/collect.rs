@@ -200,6 +200,7 @@ async fn collect(server: &Server, previous: Arc<Snapshot>) -> Result<Snapshot, F
         collector: server.broker.id.clone(),
         max_payload: Some(server.broker.config.load().options.limits.max_payload_bytes),
         unreported: previous.unreported(),
+        needs_recording: previous.is_empty(),
     };
     let mut is_retry = false;
     loop {

@@ -1,6 +1,6 @@
 //! `/`: the HTML index of the monitoring endpoints.
 
-const PAGES: [(&str, &str); 14] = [
+const PAGES: [(&str, &str); 15] = [
     ("varz", "General"),
     ("jsz", "JetStream"),
     ("connz", "Connections"),
@@ -12,6 +12,7 @@ const PAGES: [(&str, &str); 14] = [
     ("gatewayz", "Gateways"),
     ("raftz", "Raft Groups"),
     ("slowz", "Slow Clients and Consumers"),
+    ("findingz", "Findings"),
     ("healthz", "Health Probe"),
     ("metrics", "Prometheus"),
     ("debug/vars", "Expvar"),

@@ -1,5 +1,6 @@
 //! Builds this server's report for the console, from the monitoring pages and the local streams.
 
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +9,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use natterjack_console::exchange::Wanted;
 use natterjack_console::report::{
-    self, Assignment, CLIENTS_MAX, CONSUMERS_MAX, Consumer, Member, Meta, Replica, Report, STREAMS_MAX,
-    from_page, subset,
+    self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, Member, Meta, Replica,
+    Report, STREAMS_MAX, from_page, subset,
 };
+use natterjack_findings::capacity;
+use natterjack_findings::server::certificates;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream_server::ClusterNode;
 use natterjack_jetstream_server::stream::Stream;
@@ -19,7 +22,7 @@ use natterjack_raft::member::{ServerId, server_key};
 use tokio::time::{Instant, timeout_at};
 
 use crate::monitor::query::Query;
-use crate::monitor::{healthz, json_page, slowz};
+use crate::monitor::{findingz, healthz, json_page, slowz};
 use crate::server::Server;
 
 /// How long the tasks of the local streams may take to answer. A hung disk must not hide the rest of the report.
@@ -45,7 +48,10 @@ pub(super) async fn build(server: &Server, wanted: &Wanted) -> Report {
             let (replica, own_name) = (replica(node, &name, &stream), &*server.broker.name);
             asking.push(Box::pin(async move {
                 let mut replica = replica;
-                let details = add_details(&mut replica, &stream, node, own_name, wanted);
+                let details = async {
+                    add_details(&mut replica, &stream, node, own_name, wanted).await;
+                    add_failures(&mut replica.consumers, &stream).await;
+                };
                 let is_complete = timeout_at(deadline, details).await.is_ok();
                 (replica, is_complete)
             }));
@@ -67,10 +73,17 @@ pub(super) async fn build(server: &Server, wanted: &Wanted) -> Report {
         }
     };
     let query = Query::parse(&format!("limit={CONSUMERS_MAX}"));
-    match tokio::join!(replicas, timeout_at(deadline, slowz::page(server, &query))) {
-        ((), Ok(Ok(page))) => report.slow = from_page(&page),
+    let slow = timeout_at(deadline, slowz::page(server, &query));
+    let ((), slow, examination) = tokio::join!(replicas, slow, findingz::examine(server));
+    match slow {
+        Ok(Ok(page)) => report.slow = from_page(&page),
         _ => report.is_partial = true,
     }
+    report.is_partial |= examination.is_partial;
+    (report.findings, report.accounts) = (Some(examination.findings), examination.accounts);
+    report.recording = wanted
+        .needs_recording
+        .then(|| server.console.recording.lock().clone());
     report
 }
 
@@ -81,8 +94,14 @@ fn core_report(server: &Server) -> Report {
         page.and_then(Result::ok).unwrap_or_default()
     };
     let connz = page("/connz", &format!("auth=true&limit={CLIENTS_MAX}"));
+    let closed = page(
+        "/connz",
+        &format!("auth=true&state=closed&sort=stop&limit={CLOSED_CLIENTS_MAX}"),
+    );
+    let varz = page("/varz", "");
     let mut report = Report {
-        server: from_page(&page("/varz", "")),
+        server: from_page(&varz),
+        closed_clients: from_page(&closed["connections"]),
         clients: from_page(&connz["connections"]),
         links: report::links(&page("/routez", ""), &page("/gatewayz", ""), &page("/leafz", "")),
         is_partial: connz["total"] != connz["num_connections"],
@@ -94,6 +113,11 @@ fn core_report(server: &Server) -> Report {
         None => broker.cluster_name(),
     };
     report.server.domain.clone_from(&broker.options.jetstream.domain);
+    report.server.usage = capacity::of_server(&varz);
+    let certificates = certificates(&varz).into_iter();
+    report.server.certificates = certificates
+        .map(|(listener, end)| (listener.to_owned(), end.to_string()))
+        .collect();
     report.server.health_error = healthz::failure(server).unwrap_or_default();
     report
 }
@@ -198,4 +222,23 @@ async fn add_details(
         ..subset(&view.info)
     });
     replica.consumers = run_blocking(known.len() > MANY, || consumers.collect());
+}
+
+/// Adds how many messages the `consumers` that this server serves have given up, or published as dead letters.
+async fn add_failures(consumers: &mut [Consumer], stream: &Stream) {
+    if consumers.is_empty() {
+        return;
+    }
+    let all = stream.consumer_stats().await;
+    let by_name: HashMap<&str, _> = all.iter().map(|stats| (&*stats.name, stats)).collect();
+    for consumer in consumers {
+        if let Some(stats) = by_name.get(&*consumer.name) {
+            let letters = stats
+                .settings
+                .as_ref()
+                .and_then(|status| status.dead_letters.as_ref());
+            consumer.dead_letters = letters.map_or(0, |letters| letters.stored);
+            consumer.given_up = stats.received.given_up;
+        }
+    }
 }

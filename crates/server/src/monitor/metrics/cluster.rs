@@ -53,7 +53,7 @@ const STREAM: &[Column<StreamAvailability>] = &[
     (
         "stream_consumers_without_quorum",
         "Consumers with fewer replicas than their stream that have no quorum.",
-        |s| s.consumers_without_quorum as u64,
+        |s| s.consumers_without_quorum.len() as u64,
     ),
 ];
 

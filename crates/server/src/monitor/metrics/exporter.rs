@@ -8,8 +8,8 @@ use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_net::spawn::run_blocking;
 use serde_json::Value;
 
-use super::BLOCKING_ROWS_MIN;
 use super::text::{Labels, Metrics};
+use super::{BLOCKING_ROWS_MIN, Consumers};
 use crate::monitor::query::Query;
 use crate::monitor::{HttpError, accountz, connz, healthz, json_page, jsz};
 use crate::server::Server;
@@ -312,13 +312,12 @@ impl Metrics {
     }
 }
 
-/// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`, and
-/// per-consumer metrics `each_consumer`.
+/// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`.
 pub(super) async fn put(
     page: &mut Metrics,
     server: &Server,
     each_connection: bool,
-    each_consumer: bool,
+    consumers: Consumers,
 ) -> Result<(), HttpError> {
     let broker = &server.broker;
     let id = broker.id.as_str();
@@ -350,7 +349,8 @@ pub(super) async fn put(
     put_links(page, id, &read("/leafz", &none)?, &read("/gatewayz", &none)?);
     if broker.has_jetstream() {
         let query = Query::parse(&format!(
-            "streams=true&consumers={each_consumer}&config=true&raft=true"
+            "streams=true&consumers={}&config=true&raft=true",
+            consumers != Consumers::None
         ));
         let jetstream = jsz::page(server, &query).await?;
         let rows: u64 = ["streams", "consumers"]
@@ -358,7 +358,7 @@ pub(super) async fn put(
             .filter_map(|name| jetstream[name].as_u64())
             .sum();
         run_blocking(rows >= BLOCKING_ROWS_MIN as u64, move || {
-            put_jetstream(page, broker, &jetstream)
+            put_jetstream(page, broker, &jetstream, consumers)
         });
     }
     Ok(())
@@ -487,7 +487,7 @@ fn with_leader(labels: Labels, broker: &Broker, info: &Value, kind: &str) -> Lab
         .with(&format!("is_{kind}_leader"), &is_leader)
 }
 
-fn put_jetstream(page: &mut Metrics, broker: &Broker, jetstream: &Value) {
+fn put_jetstream(page: &mut Metrics, broker: &Broker, jetstream: &Value, wanted: Consumers) {
     let meta = &jetstream["meta_cluster"];
     let (meta_leader, is_leader) = leader(broker, meta);
     let own = Labels::new(&[
@@ -521,7 +521,8 @@ fn put_jetstream(page: &mut Metrics, broker: &Broker, jetstream: &Value) {
             if let Some(mirror) = stream.get("mirror").filter(|mirror| !mirror.is_null()) {
                 mirrors.push((external(&labels, mirror, "mirror"), mirror));
             }
-            for consumer in list(&stream["consumer_detail"]) {
+            let is_wanted = |consumer: &&Value| wanted.includes(consumer["config"]["durable_name"].is_null());
+            for consumer in list(&stream["consumer_detail"]).filter(is_wanted) {
                 let labels = with_leader(labels.clone(), broker, consumer, "consumer")
                     .with("consumer_desc", &text(&consumer["config"]["description"]));
                 consumers.push((labels, consumer));

@@ -8,8 +8,8 @@ use natterjack_jetstream_server::stream::{ConsumerStats, Stream};
 use natterjack_jsapi::extensions::{ConsumerStatus, DeadLetterStatus, DelayedStatus, OrderingStatus};
 use natterjack_net::spawn::run_blocking;
 
-use super::BLOCKING_ROWS_MIN;
 use super::text::{Column, Labels, Metrics};
+use super::{BLOCKING_ROWS_MIN, Consumers};
 
 const REPLICA: &[Column<Stream>] = &[
     ("stream_messages", "Messages in a stream.", |s| {
@@ -35,6 +35,15 @@ const REPLICA: &[Column<Stream>] = &[
         "stream_offline",
         "1 if a panic has taken this replica of a stream offline.",
         |s| s.offline_cause().is_some().into(),
+    ),
+    (
+        "stream_refused_publishes_total",
+        "Publishes that this replica has refused at a limit of the server, the account or the stream.",
+        |s| {
+            s.activity
+                .refusals()
+                .map_or(0, |refusals| refusals.occurrences.count)
+        },
     ),
     (
         "stream_elections_total",
@@ -73,6 +82,11 @@ const CONSUMER: &[Column<ConsumerStats>] = &[
         "consumer_terms_total",
         "Terms that a consumer has received on this server.",
         |c| c.received.terms,
+    ),
+    (
+        "consumer_given_up_total",
+        "Messages that reached max_deliver and have no dead letter.",
+        |c| c.received.given_up,
     ),
 ];
 
@@ -148,7 +162,7 @@ pub(super) fn put_replicas(page: &mut Metrics, jetstream: &JetStream) {
     page.table(REPLICA, &rows.collect::<Vec<_>>());
 }
 
-pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
+pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream, wanted: Consumers) {
     let mut streams = local_streams(jetstream);
     streams.retain(|(_, stream)| !stream.consumers.read().is_empty());
     // All streams are asked first, so that their tasks work at the same time.
@@ -158,7 +172,11 @@ pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
         .collect();
     let mut consumers = Vec::new();
     for (labels, reply) in replies {
-        consumers.extend(reply.await.into_iter().map(|stats| (labels, stats)));
+        let included = reply
+            .await
+            .into_iter()
+            .filter(|stats| wanted.includes(stats.is_ephemeral));
+        consumers.extend(included.map(|stats| (labels, stats)));
     }
     run_blocking(consumers.len() >= BLOCKING_ROWS_MIN, || {
         let rows = consumers

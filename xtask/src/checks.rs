@@ -15,6 +15,13 @@ use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
+/// The programs of `tests/clients` that every change needs: those of the manual and of the console.
+const CLIENTS: [&str; 4] = [
+    "python/test_manual",
+    "browser/capacity",
+    "browser/console",
+    "browser/work",
+];
 
 /// Runs the tests that need only Rust.
 pub(crate) fn test(workspace: &Workspace) -> Outcome {
@@ -47,6 +54,7 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     steps.run("tidy", || tidy::run(workspace));
     steps.run("deny", || deny::run(workspace));
     steps.run("codegen --check", || codegen::run(workspace, true));
+    steps.run("types of the console", || clients::check_console_types(workspace));
     steps.run("doc tests", || cargo::doc_tests(workspace));
     // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
@@ -74,7 +82,11 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
 /// Runs the steps that start servers, while the clients are built in the background.
 fn with_servers(workspace: &Workspace, suite: &Suite, is_full: bool, steps: &mut Steps) {
     let wanted = clients::Arguments {
-        filter: (!is_full).then(|| "python/test_manual".to_owned()),
+        filters: if is_full {
+            Vec::new()
+        } else {
+            CLIENTS.map(str::to_owned).into()
+        },
         ..clients::Arguments::default()
     };
     let clients = clients::Preparation::start(workspace, &wanted);

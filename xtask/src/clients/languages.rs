@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Prepared, Program, built, folder, rust, stems, upstream, upstream_python};
 use crate::child;
+use crate::outcome::Outcome;
 use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
@@ -100,6 +101,19 @@ fn browser(workspace: &Workspace) -> Result<Prepared> {
     let harness = folder(workspace, "node").join("harness.mjs");
     copy_file(&harness, &target.join("harness.mjs"))?;
     node(workspace, BROWSER)
+}
+
+/// Checks the JSDoc types of the console's scripts.
+pub(crate) fn check_console_types(workspace: &Workspace) -> Result<Outcome> {
+    let packages = match install_node(workspace, BROWSER)? {
+        Ok(packages) => packages,
+        Err(why) => return Ok(Outcome::skipped(why)),
+    };
+    let mut tsc = child::command(workspace, "node", &[]);
+    tsc.arg(packages.join("node_modules/typescript/bin/tsc"));
+    Ok(Outcome::of_step(child::run(
+        tsc.args(["-p", "crates/console/ui/jsconfig.json"]),
+    )?))
 }
 
 /// Installs programs in Node.js with their packages, and returns their folder.

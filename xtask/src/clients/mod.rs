@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-pub(crate) use self::languages::nats_cli;
+pub(crate) use self::languages::{check_console_types, nats_cli};
 use crate::cargo;
 use crate::child::{self, Priority};
 use crate::failures::Failures;
@@ -29,8 +29,8 @@ pub(crate) struct Arguments {
     /// Run them against nats-server, to check the programs themselves
     #[arg(long, alias = "peer")]
     pub(crate) nats_server: bool,
-    /// Only programs whose `language/name` contains this; `upstream`, the clients' own test files, runs by name only
-    pub(crate) filter: Option<String>,
+    /// Only programs whose `language/name` contains one of these; `upstream`, the clients' own test files, runs by name only
+    pub(crate) filters: Vec<String>,
 }
 
 /// One program. Only the variables with the servers' paths remain to be set.
@@ -56,7 +56,7 @@ pub(crate) struct Preparation {
     count: usize,
     /// Variables that name the servers to the programs.
     servers: Vec<(&'static str, PathBuf)>,
-    filter: Option<String>,
+    filters: Vec<String>,
 }
 
 impl Preparation {
@@ -88,7 +88,7 @@ impl Preparation {
             languages,
             count,
             servers,
-            filter: arguments.filter.clone(),
+            filters: arguments.filters.clone(),
         })
     }
 
@@ -96,7 +96,9 @@ impl Preparation {
     pub(crate) fn run(self) -> Result<Outcome> {
         let mut sum = Outcome::default();
         let mut missing = Vec::new();
-        let is_wanted = |program: &Program| self.filter.as_ref().is_none_or(|f| program.name.contains(f));
+        let is_wanted = |program: &Program| {
+            self.filters.is_empty() || self.filters.iter().any(|f| program.name.contains(f))
+        };
         for _ in 0..self.count {
             let (language, prepared) = self
                 .languages
@@ -120,13 +122,18 @@ impl Preparation {
     }
 }
 
-/// Whether the filter leaves any program of this language, so that nothing is installed for the others.
+/// Whether the filters leave any program of this language, so that nothing is installed for the others.
 fn is_wanted(workspace: &Workspace, language: &str, arguments: &Arguments) -> Result<bool> {
-    let Some(filter) = &arguments.filter else {
+    if arguments.filters.is_empty() {
         return Ok(!language.starts_with(upstream::LANGUAGE));
-    };
+    }
     let mut names = languages::names(workspace, language)?.into_iter();
-    Ok(names.any(|name| format!("{language}/{name}").contains(filter)))
+    Ok(names.any(|name| {
+        arguments
+            .filters
+            .iter()
+            .any(|filter| format!("{language}/{name}").contains(filter))
+    }))
 }
 
 fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome> {

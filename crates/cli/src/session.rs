@@ -61,7 +61,8 @@ impl Session {
 
     /// Returns the shared connection, opening it on first use.
     pub(crate) async fn client(&self) -> anyhow::Result<&Client> {
-        self.client.get_or_try_init(|| self.connect()).await
+        // Boxed, since this large future would be part of every request's.
+        self.client.get_or_try_init(|| Box::pin(self.connect())).await
     }
 
     /// Opens a new connection with the session's settings.
@@ -114,7 +115,7 @@ impl Session {
             ));
         }
         let client = self.client().await?;
-        let request = Box::pin(client.request_with_headers(subject, headers, payload));
+        let request = client.request_with_headers(subject, headers, payload);
         let reply = permissions::publishing(subject, request).await??;
         if trace {
             log(format_args!(

@@ -51,7 +51,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["store_dir", "storedir", "store"],
         default: "",
         example: "\"/data\"",
-        reload: Reload::Custom("while JetStream is off"),
+        reload: Reload::Custom("only if JetStream is off"),
         about: "Folder below which `jetstream/` is made; without one it is temporary.",
         read: |_, value, js, f| {
             if js.store_dir.is_some() {
@@ -65,7 +65,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_memory_store", "max_mem_store", "max_mem"],
         default: "",
         example: "1GB",
-        reload: Reload::Custom("may grow, once set"),
+        reload: Reload::Custom("only to a larger value, and only if it was set"),
         about: "Memory for streams; without it three quarters of the machine's, or of the control group's limit.",
         read: |_, value, js, f| js.max_memory_bytes = bytes("max_mem_store", value, f),
     },
@@ -73,7 +73,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_file_store", "max_file"],
         default: "",
         example: "100GB",
-        reload: Reload::Custom("may grow, once set"),
+        reload: Reload::Custom("only to a larger value, and only if it was set"),
         about: "Disk for streams; without it three quarters of what is free.",
         read: |_, value, js, f| js.max_store_bytes = bytes("max_file_store", value, f),
     },
@@ -81,7 +81,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["memory_budget"],
         default: "",
         example: "512MB",
-        reload: Reload::Custom("while JetStream is off"),
+        reload: Reload::Custom("only if JetStream is off"),
         about: "Natterjack only: memory for indexes and caches of file streams; see [Limits](limits.md#streams) for \
                 the default.",
         read: |key, value, js, f| js.memory_budget_bytes = bytes(key, value, f),
@@ -240,7 +240,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_concurrent_io"],
         default: "4096",
         example: "64",
-        reload: Reload::Custom("while JetStream is off"),
+        reload: Reload::Custom("only if JetStream is off"),
         about: "No effect: few threads read and write all files.",
         read: |key, value, js, f| match value.kind {
             Kind::Integer(n @ 4..=8192) => js.concurrent_io_max = n,

@@ -190,7 +190,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             names: &["remotes"],
             default: "",
             example: "[ { url: \"nats://hub:7422\" } ]",
-            reload: Reload::Custom("hubs that come and go"),
+            reload: Reload::Custom("only to add or remove hubs"),
             about: "Hubs that this server is a leaf node of: see below.",
             read: |_, value, leafnodes, f| leafnodes.remotes = read::remotes(value, f),
         },

@@ -46,7 +46,7 @@ fn write_section<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result
     if !section.about.is_empty() {
         write!(page, "{}\n\n", section.about)?;
     }
-    page.push_str("| key | default | reload | |\n| --- | --- | --- | --- |\n");
+    page.push_str("| key | default | reload | meaning |\n| --- | --- | --- | --- |\n");
     for key in section.keys {
         let reload = match key.reload {
             Reload::Live | Reload::Logged(_) => "yes",

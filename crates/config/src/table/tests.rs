@@ -49,7 +49,7 @@ fn check<T>(section: &Section<T>, place: &str) {
         let changed = changes(&base, &other);
         let is_reloadable = match &key.reload {
             Reload::Live | Reload::Logged(_) => true,
-            Reload::Custom("while JetStream is off") => !base.jetstream.enabled,
+            Reload::Custom("only if JetStream is off") => !base.jetstream.enabled,
             Reload::Restart(..) | Reload::Custom(_) => false,
             Reload::Unsupported => {
                 assert!(!other.unsupported.is_empty(), "{name} is supported");

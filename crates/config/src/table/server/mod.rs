@@ -498,7 +498,7 @@ const BLOCKS: &[Key<Options>] = &[
         names: &["store_dir", "storedir"],
         default: "",
         example: "\"/data\"",
-        reload: Reload::Custom("while JetStream is off"),
+        reload: Reload::Custom("only if JetStream is off"),
         about: "Folder for streams, where the block `jetstream` names none.",
         read: |_, value, o, f| {
             if o.store_dir.is_some() || o.jetstream.store_dir.is_some() {

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use natterjack_jsapi::ApiError;
 use natterjack_store::{EntryBody, Message, Seq};
+use natterjack_subject::FilterSet;
 use natterjack_subject::names::name_hash;
 
 use super::publish::interest_in;
@@ -71,8 +72,17 @@ impl StreamGroup {
             if upstream.is_mirror {
                 self.skip_removed_prefix(&mut upstream, page);
             }
+            // An origin that was restored along with this stream has a new identity, but its old messages were copied.
+            let may_repeat = upstream.position.seq < upstream.replaced_at;
+            let copied_until_ns = may_repeat.then(|| self.last_restored_ts_ns()).flatten();
             for message in &page.messages {
                 if message.seq().0 <= upstream.position.seq {
+                    continue;
+                }
+                if message.seq().0 <= upstream.replaced_at
+                    && copied_until_ns.is_some_and(|until| message.ts_ns() <= until)
+                {
+                    upstream.advance(message.seq().0, false);
                     continue;
                 }
                 match self.copy_message(now, &upstream, message) {
@@ -87,6 +97,14 @@ impl StreamGroup {
         self.stream.upstreams.push(upstream);
         let last = self.stream.upstreams.len().saturating_sub(1);
         self.stream.upstreams.swap(n, last);
+    }
+
+    /// The time of the last message from a backup: only those are older than the stream.
+    fn last_restored_ts_ns(&self) -> Option<i64> {
+        let store = &self.stream.store;
+        let first_own = store.seq_at_time(self.stream.created.0);
+        let last = store.last_matching(&FilterSet::all(), first_own.previous())?;
+        Some(store.load(last).ok()?.ts_ns())
     }
 
     /// Skips sequences that the origin of a mirror no longer has.

@@ -13,7 +13,7 @@
 //! messages whose copies are durable, so the origin does not remove a message too early.
 //!
 //! A source also records its origin's identity. If the origin is deleted and recreated, the source starts again from
-//! its beginning.
+//! its beginning. A source that was restored from a backup then skips the messages that the backup had copied.
 
 mod durable;
 mod external;

@@ -97,6 +97,8 @@ pub(crate) struct Upstream {
     last_stored: u64,
     /// Durable origin sequence after which copying resumed.
     pub(crate) resumed: u64,
+    /// The position in the origin before it was last replaced.
+    pub(crate) replaced_at: u64,
     lag: u64,
     last_seen_ns: Option<u64>,
     /// Why a stored origin is never read: its configuration has text that cannot be routed.
@@ -140,6 +142,7 @@ impl Upstream {
             before_start: None,
             last_stored: 0,
             resumed: 0,
+            replaced_at: 0,
             lag: 0,
             last_seen_ns: None,
             error: None,
@@ -203,6 +206,7 @@ impl Upstream {
         let follows =
             self.is_mirror || self.position.identity == page.identity || self.position.identity.is_empty();
         if !follows {
+            self.replaced_at = self.position.seq;
             self.position.seq = 0;
             self.resumed = 0;
             self.before_start = None;

@@ -208,13 +208,17 @@ impl World {
 
     /// Creates a stream of the same name, with a creation time `ns` later.
     pub(super) fn later(ns: u64) -> Self {
+        Self::later_with(ns, |_| {})
+    }
+
+    pub(super) fn later_with(ns: u64, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let mut world = Self::new(|_| {});
         let created = GoTime(world.now.plus(ns).wall_ns);
         let (log, messages) = world
             .store
             .create_stream(GroupId(6), &StreamOptions::default())
             .unwrap();
-        world.group = StreamGroup::new(stream(|_| {}), created, messages, names());
+        world.group = StreamGroup::new(stream(change), created, messages, names());
         world.log = log;
         world
     }

@@ -150,6 +150,49 @@ fn a_recreated_origin_is_read_from_its_beginning() {
     assert_eq!(payloads(&mut world).last(), Some(&(5, "again".to_owned())));
 }
 
+/// Restores the first `count` messages of `saved` into a stream that is created `SECOND` later.
+fn restored(saved: &mut World, count: u64, change: fn(&mut StreamConfig)) -> World {
+    let mut world = World::later_with(SECOND, change);
+    world.advance(2 * SECOND);
+    for seq in 1..=count {
+        let message = saved.group.store().load(Seq(seq)).unwrap();
+        let entry = Entry {
+            name: message.subject().to_vec(),
+            ts_ns: message.ts_ns(),
+            seq,
+            headers: message.headers().to_vec(),
+            payload: message.payload().to_vec(),
+        };
+        world.group.unpack_message(&entry).unwrap();
+    }
+    world.settle();
+    world.group.unpack_end(count, &[], world.now).unwrap();
+    world
+}
+
+#[test]
+fn a_restored_source_copies_each_message_of_a_restored_origin_once() {
+    // The two backups are from different moments, and an origin without messages was recreated instead.
+    for (in_origin, in_copy) in [(4, 4), (4, 2), (2, 4), (0, 4)] {
+        let (mut origin, mut copy) = (origin(|_| {}), World::new(sourcing));
+        copy_all(&mut copy, &mut origin);
+        let mut origin = restored(&mut origin, in_origin, |_| {});
+        let mut copy = restored(&mut copy, in_copy, sourcing);
+        // Past the duplicate window, message ids hide nothing.
+        copy.advance(3_600 * SECOND);
+        origin.publish("s.a", "new");
+        copy_all(&mut copy, &mut origin);
+        let all = (1..=in_origin.max(in_copy))
+            .map(|n| n.to_string())
+            .chain(["new".to_owned()]);
+        assert_eq!(
+            payloads(&mut copy),
+            (1..).zip(all).collect::<Vec<_>>(),
+            "{in_origin} {in_copy}"
+        );
+    }
+}
+
 #[test]
 fn sources_drop_duplicates() {
     let mut origin = origin(|_| {});

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 pub enum Count {
     /// This many.
     Exactly(u64),
-    /// An estimate from the average message size.
-    About(u64),
+
     /// An upper bound.
     AtMost(u64),
 }
@@ -19,7 +18,7 @@ impl Count {
     /// The number, whatever its precision.
     #[must_use]
     pub const fn number(self) -> u64 {
-        let (Self::Exactly(number) | Self::About(number) | Self::AtMost(number)) = self;
+        let (Self::Exactly(number) | Self::AtMost(number)) = self;
         number
     }
 
@@ -44,13 +43,13 @@ impl Count {
     const fn precision(self) -> &'static str {
         match self {
             Self::Exactly(_) => "exactly",
-            Self::About(_) => "about",
+
             Self::AtMost(_) => "at most",
         }
     }
 }
 
-/// Writes "1 message", "about 1,200 messages" or "at most 7 messages".
+/// Writes "1 message" or "at most 7 messages".
 impl fmt::Display for Count {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !matches!(self, Self::Exactly(_)) {
@@ -94,7 +93,7 @@ impl Impact {
         self.effects.is_empty()
     }
 
-    /// Returns `{"deleted": 3, "precision": "exactly" | "about" | "at most", "effects": [{"setting", "text"}]}`.
+    /// Returns `{"deleted": 3, "precision": "exactly" | "at most", "effects": [{"setting", "text"}]}`.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let effect = |effect: &Effect| json!({"setting": effect.setting, "text": effect.text});
@@ -118,7 +117,7 @@ impl Impact {
         let sum = self.deleted.number().saturating_add(count.number()).min(stored);
         self.deleted = match (self.deleted, count) {
             (Count::Exactly(0), _) => count,
-            (Count::About(_), _) | (_, Count::About(_)) => Count::About(sum),
+
             _ => Count::AtMost(sum),
         };
         self.add(setting, format!("deletes {count} {which}"));

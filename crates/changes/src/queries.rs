@@ -14,6 +14,8 @@ use crate::impact::Count;
 const LISTED_MAX: u64 = 100_000;
 /// The most pages of consumers that a preview reads. A page has 256.
 const CONSUMER_PAGES_MAX: usize = 8;
+/// The most origins that a preview looks up.
+pub(crate) const ORIGINS_MAX: usize = 256;
 
 /// Access to the JetStream API with the user's permissions.
 pub trait Api {
@@ -31,6 +33,18 @@ async fn request(api: &impl Api, call: &str, stream: &StreamInfo, body: Value) -
     let call = format!("{call}.{}", stream.config.name);
     let response = api.call(&call, &body).await?;
     response["error"].is_null().then_some(response)
+}
+
+/// The info of another stream, whose `name` the user has entered.
+pub(crate) async fn stream(api: &impl Api, name: &str) -> Option<StreamInfo> {
+    let is_token = !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || ".*>".contains(c));
+    let response = api
+        .call(
+            &format!("STREAM.INFO.{}", is_token.then_some(name)?),
+            &Value::Null,
+        )
+        .await?;
+    parse(&response).ok()
 }
 
 /// The number of messages on each subject that matches `filter`, unless there are too many to list.

@@ -1,9 +1,9 @@
 //! Previews of editing, purging and deleting a stream. `info` is always the response to `STREAM.INFO`.
 
-use natterjack_jsapi::GoTime;
 use natterjack_jsapi::json::JsonError;
 use natterjack_jsapi::request::Purge;
-use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamInfo};
+use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamInfo, StreamSource};
+use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::Value;
 
 use crate::impact::{Count, Impact, plural, thousands};
@@ -12,6 +12,10 @@ use crate::queries::{self, Api, parse};
 
 /// The API level of nats-server 2.15.
 const LEVEL_OF_2_15: u32 = 5;
+/// The least that a message counts towards `max_bytes`: a subject of one byte, in memory.
+const MESSAGE_BYTES_MIN: u64 = 17;
+/// A lower age limit that deletes messages this soon is as good as a deletion.
+const SOON: Nanos = Nanos::from_secs(600);
 
 /// The impact of updating the stream to the configuration `new`. Does not check whether the server would accept it.
 ///
@@ -33,11 +37,54 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
         if old.retention == Retention::Limits && new.retention == Retention::Interest {
             add_interest(api, &stream, &mut impact).await;
         }
+        if impact.effects.len() > 1 {
+            impact.add("", format!("deletes {} in all", impact.deleted));
+        }
+        add_expiring(api, &stream, &new, &mut impact).await;
     }
+    add_work_queues(api, old, &new, &mut impact).await;
     let of = format!("its {}", plural(stored, "message"));
     impact.add_replicas(old.num_replicas, new.num_replicas, &of);
     add_irreversible(old, &new, &mut impact);
     Ok(impact)
+}
+
+/// The impact on other streams of creating one with the configuration `new`.
+///
+/// # Errors
+/// If `new` has a value of the wrong type.
+pub async fn create(api: &impl Api, new: &Value) -> Result<Impact, JsonError> {
+    let mut impact = Impact::default();
+    add_work_queues(api, &StreamConfig::default(), &parse(new)?, &mut impact).await;
+    Ok(impact)
+}
+
+/// Adds the new origins that are work queues, since copying consumes their messages.
+async fn add_work_queues(api: &impl Api, old: &StreamConfig, new: &StreamConfig, impact: &mut Impact) {
+    let is_new = |origin: &&StreamSource| {
+        origin.external.is_none()
+            && !old
+                .mirror
+                .iter()
+                .chain(&old.sources)
+                .any(|known| known == *origin)
+    };
+    let added: Vec<&StreamSource> = new.mirror.iter().chain(&new.sources).filter(is_new).collect();
+    for origin in added.into_iter().take(queries::ORIGINS_MAX) {
+        let Some(queue) = queries::stream(api, &origin.name).await else {
+            continue;
+        };
+        if queue.config.retention == Retention::WorkQueue {
+            let count = Count::between(0, queue.state.messages);
+            impact.add(
+                "sources",
+                format!(
+                    "moves {count}, and later ones, out of the work queue {}",
+                    origin.name
+                ),
+            );
+        }
+    }
 }
 
 /// The new limit, if there is one and it is lower than before. Zero and less mean no limit.
@@ -46,7 +93,7 @@ fn lowered(old: i64, new: i64) -> Option<u64> {
 }
 
 /// The limits of count and size that delete messages once `new` applies, with their settings and descriptions.
-fn beyond_capacity(stream: &StreamInfo, new: &StreamConfig) -> Vec<(&'static str, Count, &'static str)> {
+fn beyond_capacity(stream: &StreamInfo, new: &StreamConfig) -> Vec<(&'static str, Count, String)> {
     let (old, state) = (&stream.config, &stream.state);
     // A stream that discards new messages keeps what it has, even beyond its limits. That is certain from 2.15 on.
     let keeps = new.discard == Discard::New || new.sealed;
@@ -61,13 +108,27 @@ fn beyond_capacity(stream: &StreamInfo, new: &StreamConfig) -> Vec<(&'static str
     let applied = |old: i64, new: i64| lowered(if begins_to_evict { 0 } else { old }, new);
     let mut limits = Vec::new();
     if let Some(limit) = applied(old.max_bytes, new.max_bytes).filter(|limit| *limit < state.bytes) {
-        let excess = u128::from(state.bytes - limit) * u128::from(state.messages);
-        let estimate = u64::try_from(excess.div_ceil(state.bytes.into())).unwrap_or(state.messages);
-        limits.push(("max_bytes", Count::About(estimate), "beyond the size limit"));
+        // The API does not tell the sizes of single messages, and the oldest may be the smallest.
+        let excess = state.bytes - limit;
+        let count = Count::between(1, excess.div_ceil(MESSAGE_BYTES_MIN).min(state.messages));
+        let estimate = (u128::from(excess) * u128::from(state.messages)).div_ceil(state.bytes.into());
+        let (excess, stored, estimate) = (
+            thousands(excess.into()),
+            thousands(state.bytes.into()),
+            thousands(estimate),
+        );
+        let which = format!(
+            "beyond the size limit: the oldest {excess} of {stored} bytes, which is {estimate} if all messages have the same size"
+        );
+        limits.push(("max_bytes", count, which));
     }
     if let Some(limit) = applied(old.max_msgs, new.max_msgs) {
         let count = Count::Exactly(state.messages.saturating_sub(limit));
-        limits.push(("max_msgs", count.at_most_if(keeps), "beyond the message limit"));
+        limits.push((
+            "max_msgs",
+            count.at_most_if(keeps),
+            "beyond the message limit".to_owned(),
+        ));
     }
     limits
 }
@@ -85,18 +146,24 @@ async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, imp
         };
         // A message with the TTL `never` outlives the age limit.
         let count = count.at_most_if(old.allow_msg_ttl);
-        limits.push(("max_age", count, "older than the maximum age"));
+        limits.push(("max_age", count, "older than the maximum age".to_owned()));
     }
-    let is_estimate = limits
-        .iter()
-        .any(|(_, count, _)| matches!(count, Count::About(_)));
     if let Some((setting, count, which)) = limits.into_iter().max_by_key(|(_, count, _)| count.number()) {
-        let count = if is_estimate {
-            Count::About(count.number())
-        } else {
-            count
-        };
-        impact.add_deletion(setting, count, state.messages, which);
+        impact.add_deletion(setting, count, state.messages, &which);
+    }
+}
+
+/// Adds the messages that a lower age limit deletes [`SOON`], beyond those that it deletes at once.
+async fn add_expiring(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, impact: &mut Impact) {
+    if lowered(stream.config.max_age.0, new.max_age.0).is_none() || new.sealed || stream.ts.is_zero() {
+        return;
+    }
+    let oldest_kept = GoTime(stream.ts.0.saturating_sub(new.max_age.0).saturating_add(SOON.0));
+    let count = queries::before_time(api, stream, oldest_kept)
+        .await
+        .at_most_if(stream.config.allow_msg_ttl);
+    if count.number() > impact.deleted.number() {
+        impact.add("max_age", format!("lets {count} expire within ten minutes"));
     }
 }
 
@@ -211,7 +278,7 @@ pub async fn purge(api: &impl Api, info: &Value, request: &Value) -> Result<Impa
     }
     count = match count {
         Count::Exactly(number) => Count::Exactly(number.saturating_sub(request.keep)),
-        bound => Count::AtMost(bound.number().saturating_sub(request.keep)),
+        Count::AtMost(number) => Count::AtMost(number.saturating_sub(request.keep)),
     };
     let mut impact = Impact::default();
     impact.add_deletion("", count, stored, &format!("of {}", thousands(stored.into())));

@@ -47,10 +47,11 @@ fn counts_become_bounds_when_requests_fail() {
     for (new, expected) in [
         (json!({"MAX_MSGS": 500}), Count::Exactly(1500)),
         (json!({"max_msgs": 2000, "max_bytes": 100_000}), Count::Exactly(0)),
-        (json!({"max_bytes": 25_000}), Count::About(1500)),
+        (json!({"max_bytes": 25_000}), Count::AtMost(2000)),
+        (json!({"max_bytes": 99_900}), Count::AtMost(6)),
         (json!({"max_age": 5_000_000_000u64}), Count::Exactly(2000)),
         (json!({"max_age": 30_000_000_000u64}), Count::AtMost(2000)),
-        (json!({"max_age": 90_000_000_000u64}), Count::Exactly(0)),
+        (json!({"max_age": 900_000_000_000u64}), Count::Exactly(0)),
         (json!({"max_msgs_per_subject": 1}), Count::Exactly(1990)),
         (json!({"max_msgs_per_subject": 100}), Count::AtMost(1891)),
         (json!({"retention": "interest"}), Count::AtMost(2000)),
@@ -59,6 +60,8 @@ fn counts_become_bounds_when_requests_fail() {
         assert_eq!(impact.deleted, expected, "{new}");
         assert_eq!(impact.is_harmless(), expected.number() == 0, "{new}");
     }
+    let soon = edit(&json!({}), &json!({"max_age": 90_000_000_000u64}));
+    assert_eq!(soon.to_string(), "lets 2,000 messages expire within ten minutes");
     let purge = now(stream::purge(
         &Denied,
         &info(&json!({})),

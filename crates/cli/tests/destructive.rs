@@ -34,7 +34,24 @@ const LOSSES: &[(&str, &str)] = &[
         "stream edit S --max-msgs-per-subject 1",
         "deletes 3 messages beyond the limit per subject",
     ),
-    ("stream edit S --max-bytes 1", "deletes about 5 messages"),
+    ("stream edit S --max-bytes 1", "deletes at most 5 messages"),
+    (
+        "stream edit S --max-age 5m",
+        "lets 5 messages expire within ten minutes",
+    ),
+    (
+        "stream edit S --source W",
+        "moves at most 1 message, and later ones, out of the work queue W",
+    ),
+    ("stream add M --mirror W --defaults", "out of the work queue W"),
+    (
+        "stream copy S N --subjects n --source W",
+        "out of the work queue W",
+    ),
+    (
+        "bench js consume --stream W --msgs 1",
+        "deletes at most 1 message from the work queue",
+    ),
     (
         "stream edit S --retention interest",
         "deletes at most 3 messages that no consumer still needs",
@@ -63,7 +80,7 @@ const LOSSES: &[(&str, &str)] = &[
     ("consumer reset I C --sequence 3", "skips at most 2 messages"),
     ("kv edit B --history 1", "deletes 2 messages"),
     ("kv del B", "deletes 4 messages"),
-    ("kv del B a", "deletes 1 value"),
+    ("kv del B a", "deletes the key's value"),
     ("kv purge B a", "deletes 2 messages of 4"),
     ("kv revert B a 1", "replaces 1 value"),
     ("kv compact B", "deletes 1 message of 1 deleted key"),
@@ -85,7 +102,7 @@ const LOSSES: &[(&str, &str)] = &[
     ("bench kv put --bucket B --purge", "deletes 4 messages"),
     (
         "server account purge A --user s --password s",
-        "deletes 5 streams with 14 messages",
+        "deletes 6 streams with 15 messages",
     ),
 ];
 
@@ -141,12 +158,13 @@ fn losses_are_counted_and_need_force() {
     let setup = "str add S --subjects s.* --defaults; con add S C --pull --filter s.b --defaults; pub -J s.a x --count 3; \
         pub -J s.b x --count 2; str add I --subjects i.* --retention interest --defaults; con add I C --pull --defaults; \
         pub -J i.a x; pub -J i.b x; str template add T --subjects t.* --defaults; pub -J t.a x; kv add B --history 5; \
-        kv put B a 1; kv put B a 2; kv put B b 1; kv del B b -f; obj add O; obj put O FILE --name o";
+        kv put B a 1; kv put B a 2; kv put B b 1; kv del B b -f; obj add O; obj put O FILE --name o; \
+        str add W --subjects w --retention work --defaults; pub -J w x";
     for line in setup.split("; ") {
         ok(&server, &with_file(line));
     }
     let snapshot = || {
-        ["S", "I", "KV_B", "OBJ_O"].map(|name| {
+        ["S", "I", "W", "KV_B", "OBJ_O"].map(|name| {
             let info = json(&server, &format!("str info {name} -j"));
             (
                 info["config"].clone(),
@@ -164,6 +182,14 @@ fn losses_are_counted_and_need_force() {
         );
     }
     assert!(fails(&server, "str purge S --subject '' -f").contains("not a valid subject"));
+    for line in [
+        "kv del B '' -f",
+        "obj del O '' -f",
+        "str purge S --keep=-1 -f",
+        "str purge S --seq=-1 -f",
+    ] {
+        fails(&server, line);
+    }
     assert_eq!(snapshot(), before);
 
     let forced = run(&server, "str purge S --subject s.a -f");

@@ -31,7 +31,7 @@ fn violations_end_a_command_at_once() {
     let lines = [
         (
             "none",
-            "str ls; kv get B a; pub s x; pub -J s x; req s x; server ls; service ls; trace s; bench pub s --msgs 1",
+            "str ls; kv get B a; pub s x; pub -J s x; req s x; server ls; service ls; trace s; bench pub s --msgs 1; account info",
         ),
         (
             "none",

@@ -69,10 +69,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             let user = store.user(&operator.name, &account.name, args.require("name")?)?;
             let revoked = args.is_on("revoke");
             let consequence = if revoked { "are revoked" } else { "stay valid" };
-            session.confirm(&format!(
-                "delete user {}; its credentials {consequence}",
-                user.name
-            ))?;
+            let effect = format!("deletes the user's key; its credentials {consequence}");
+            crate::preview::confirm(session, &format!("delete user {}", user.name), effect)?;
             if revoked {
                 edit::revoke(&store, &operator, account, &user)?;
             }

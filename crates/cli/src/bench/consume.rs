@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use natterjack_changes::Count;
 use natterjack_client::Message;
 use serde_json::{Value, json};
 
 use super::{Worker, batch_request, stream};
 use crate::jetstream::pull::{self, Pull, set_filters};
+use crate::preview;
 use crate::session::Session;
 
 /// Maximum wait for messages that should already be stored.
@@ -17,6 +19,16 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (stream(session)?, args.require("consumer")?);
+    let info = crate::stream::info(session, stream).await?;
+    if info["config"]["retention"] == "workqueue" && !super::OWN_NAMES.contains(&stream) {
+        let stored = info["state"]["messages"].as_u64().unwrap_or(0);
+        let count = Count::AtMost(stored.min(args.count("msgs")?.unwrap_or(u64::MAX)));
+        preview::confirm(
+            session,
+            &format!("consume from {stream}"),
+            format_args!("deletes {count} from the work queue"),
+        )?;
+    }
     // The consumer may not exist yet.
     if let Ok(info) = session
         .api(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null)

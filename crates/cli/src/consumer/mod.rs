@@ -497,7 +497,7 @@ async fn resume(session: &Session) -> anyhow::Result<()> {
 
 async fn reset(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = select_stream_and_consumer(session).await?;
-    let seq = session.args.count("sequence")?;
+    let seq = session.args.non_negative("sequence")?;
     let lookup = async {
         let info = info(session, &stream, &consumer).await?;
         Ok(natterjack_changes::consumer::reset(session, &info, seq.unwrap_or(0)).await?)

@@ -108,6 +108,12 @@ impl Args {
         Ok(self.number(name)?.map(|n| u64::try_from(n).unwrap_or(0)))
     }
 
+    /// Like `count`, but fails for a negative value, where 0 would delete more than was meant.
+    pub(crate) fn non_negative(&self, name: &str) -> anyhow::Result<Option<u64>> {
+        let checked = |number| u64::try_from(number).map_err(|_| anyhow!("--{name} cannot be negative"));
+        self.number(name)?.map(checked).transpose()
+    }
+
     pub(crate) fn float(&self, name: &str) -> anyhow::Result<Option<f64>> {
         self.parsed(name, values::float)
     }

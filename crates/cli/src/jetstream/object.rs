@@ -55,10 +55,9 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
                 Kind::ObjectStore,
             ),
         },
-        "object del" => match args.non_empty("file") {
-            Some(file) => store.remove(file).await,
-            None => bucket::delete(session, Kind::ObjectStore, name).await,
-        },
+        // An empty name, as from an unset shell variable, must not delete the store.
+        "object del" if args.given("file") => store.remove(args.require("file")?).await,
+        "object del" => bucket::delete(session, Kind::ObjectStore, name).await,
         "object seal" => store.seal().await,
         "object watch" => store.watch().await,
         _ => bail!("{path} is not implemented"),

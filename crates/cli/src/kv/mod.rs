@@ -72,7 +72,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "kv create" => bucket.create().await,
         "kv update" => bucket.put(Some(args.count("revision")?.unwrap_or(0))).await,
         "kv get" => bucket.print().await,
-        "kv del" if args.non_empty("key").is_none() => bucket::delete(session, Kind::KeyValue, name).await,
+        // An empty key, as from an unset shell variable, must not delete the bucket.
+        "kv del" if !args.given("key") => bucket::delete(session, Kind::KeyValue, name).await,
         "kv del" => bucket.remove("DEL").await,
         "kv purge" => bucket.remove("PURGE").await,
         "kv history" => bucket.history().await,
@@ -271,7 +272,8 @@ impl Bucket<'_> {
             let lookup = preview::purge(self.session, &self.stream, &request);
             preview::confirm_lookup(self.session, &what, lookup).await?;
         } else {
-            let effect = "deletes 1 value, which remains only if the bucket keeps a history";
+            let effect =
+                "deletes the key's value, if it has one, which remains only if the bucket keeps a history";
             preview::confirm(self.session, &what, effect)?;
         }
         let mut headers = HeaderBlock::new().with(KV_OPERATION, operation)?;

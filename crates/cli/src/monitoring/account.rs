@@ -89,6 +89,10 @@ async fn info(session: &Session) -> anyhow::Result<()> {
     permissions(&mut sheet, &user["permissions"]);
     match session.api("INFO", &Value::Null).await {
         Ok(info) => jetstream(&mut sheet, &from_value(&info)?),
+        Err(error) if error.is::<crate::permissions::Violation>() => {
+            session.out.sheet(&sheet)?;
+            return Err(error);
+        }
         Err(error) => {
             sheet.section("JetStream Account Information");
             sheet.row("Error", format!("{error:#}"));

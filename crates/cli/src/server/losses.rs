@@ -26,8 +26,13 @@ pub(super) async fn of_account(session: &Session, account: &str) -> anyhow::Resu
         *messages = stream["state"]["messages"].as_u64().unwrap_or(0).max(*messages);
     }
     let messages = Count::Exactly(streams.values().sum());
+    let unseen = if super::meta::has_offline_servers(&responses) {
+        ", and also the streams that only offline servers have"
+    } else {
+        ""
+    };
     Ok(format!(
-        "deletes {} with {messages}",
+        "deletes {} with {messages}{unseen}",
         plural(streams.len(), "stream")
     ))
 }

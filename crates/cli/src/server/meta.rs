@@ -179,6 +179,12 @@ pub(crate) fn warn_of_offline(responses: &[Value]) {
     }
 }
 
+pub(super) fn has_offline_servers(responses: &[Value]) -> bool {
+    MetaGroup::all(responses)
+        .iter()
+        .any(|group| !group.offline().is_empty())
+}
+
 /// The meta group that the session's API requests go to.
 async fn current(session: &Session) -> Option<MetaGroup> {
     let mut domain = session.context.jetstream_domain.clone();

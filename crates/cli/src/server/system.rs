@@ -52,7 +52,7 @@ pub(crate) async fn gather_raw(
 ) -> anyhow::Result<Vec<(Value, Duration)>> {
     let (responses, times) = collect(session, subject, body, |_| true).await?;
     if responses.is_empty() {
-        bail!("no server responded; this command requires a system account user");
+        bail!("no server responded: it is offline, or this is not a system account user");
     }
     Ok(responses.into_iter().zip(times).collect())
 }

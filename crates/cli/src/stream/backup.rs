@@ -105,7 +105,9 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     progress.finish();
     file.sync_all()?;
     let manifest = json!({"config": snapshot["config"], "state": snapshot["state"]});
-    std::fs::write(&meta, serde_json::to_vec_pretty(&manifest)?)?;
+    let mut file = File::create(&meta).with_context(|| meta.display().to_string())?;
+    file.write_all(&serde_json::to_vec_pretty(&manifest)?)?;
+    file.sync_all()?;
     if !is_complete {
         bail!(
             "stream {name:?} has damaged messages, which its info lists as lost; the backup in {} has all others",
@@ -158,10 +160,11 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
         let Err(error) = save_stream(session, name, &target.join(name)).await else {
             continue;
         };
-        // A memory stream cannot be backed up; that is a failure only with `--critical-warnings`.
+        // Before 2.15, a memory stream cannot be backed up; that is a failure only with `--critical-warnings`.
         let info = info(session, name).await;
         let is_in_memory = info.is_ok_and(|info| info["config"]["storage"] == "memory");
-        if is_in_memory && !session.args.is_on("critical-warnings") {
+        let is_unsupported = is_in_memory && archive_name(session.client().await?) == OLD_ARCHIVE;
+        if is_unsupported && !session.args.is_on("critical-warnings") {
             session.out.status(format_args!(
                 "Stream {name} uses memory storage and was not backed up: {error:#}"
             ))?;

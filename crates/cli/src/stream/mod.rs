@@ -133,6 +133,10 @@ async fn create(session: &Session, config: Value) -> anyhow::Result<()> {
     if is_dry_run(session, &config)? {
         return Ok(());
     }
+    let impact = natterjack_changes::stream::create(session, &config).await?;
+    if !impact.is_harmless() {
+        preview::confirm(session, &format!("create stream {name}"), impact)?;
+    }
     let info = session.api(&format!("STREAM.CREATE.{name}"), &config).await?;
     if !session.out.json {
         outln!(session, "Stream {name} was created\n")?;
@@ -264,7 +268,7 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
     }
     let mut request = json!({});
     for (flag, key) in [("seq", "seq"), ("keep", "keep")] {
-        if let Some(number) = args.count(flag)? {
+        if let Some(number) = args.non_negative(flag)? {
             request[key] = number.into();
         }
     }

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_changes::Count;
 use natterjack_client::{Message, RequestError, Subscription};
-use natterjack_jsapi::errors::STREAM_NOT_FOUND;
+use natterjack_jsapi::errors::{STREAM_NAME_EXIST_RESTORE_FAILED, STREAM_NOT_FOUND};
 use natterjack_jsapi::stream::StreamState;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
 use super::{config, info, is_internal, print};
+use crate::consumer::settings::is_nats_server;
 use crate::input::fields;
 use crate::permissions::Violation;
 use crate::session::{NoJetStream, Session, from_value, is_api_error, parse_response, validate_name};
@@ -27,6 +28,10 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The times before the first and the further notices that the command is waiting.
 const NOTICE_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+
+/// Longer than a server keeps the name of a stream whose chunks have stopped.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
+const RESERVATION_POLL: Duration = Duration::from_millis(250);
 
 /// A backup, with the command's flags applied.
 struct Backup {
@@ -94,14 +99,24 @@ impl Backup {
         }
         progress.finish();
         client.publish_request(subject, &inbox, b"").await?;
-        self.wait_for_end(&mut replies).await
+        self.wait_for_end(session, subject, &mut replies).await
     }
 
-    async fn wait_for_end(&self, replies: &mut Subscription) -> anyhow::Result<()> {
+    async fn wait_for_end(
+        &self,
+        session: &Session,
+        subject: &str,
+        replies: &mut Subscription,
+    ) -> anyhow::Result<()> {
         let (started, mut delay) = (Instant::now(), NOTICE_DELAYS.0);
         while started.elapsed() < RESTORE_TIMEOUT {
             if let Ok(reply) = timeout(delay, replies.next()).await {
                 return check_reply(reply);
+            }
+            if is_forgotten(session, subject).await? {
+                // A restore that has just ended may still respond.
+                let reply = timeout(NOTICE_DELAYS.0, replies.next()).await;
+                return check_reply(reply.context("the server that took the archive has stopped")?);
             }
             let (name, seconds) = (&self.name, started.elapsed().as_secs());
             log(format_args!(
@@ -111,6 +126,16 @@ impl Backup {
         }
         bail!("the server stopped responding")
     }
+}
+
+/// Whether no server knows the restore on `subject` any more. Natterjack listens there until the end, and ignores more
+/// chunks. With nats-server, that cannot be told.
+async fn is_forgotten(session: &Session, subject: &str) -> anyhow::Result<bool> {
+    if is_nats_server(session).await? {
+        return Ok(false);
+    }
+    let answer = timeout(NOTICE_DELAYS.0, session.client().await?.request(subject, "")).await;
+    Ok(matches!(answer, Ok(Err(RequestError::NoResponders))))
 }
 
 fn check_reply(reply: Option<Message>) -> anyhow::Result<()> {
@@ -159,7 +184,7 @@ pub(crate) async fn all(session: &Session) -> anyhow::Result<()> {
     session.client().await?;
     let (mut restored, mut failed) = (0, 0);
     for dir in &dirs {
-        match restore_if_missing(session, dir).await {
+        match restore_when_free(session, dir).await {
             Ok(is_new) => restored += usize::from(is_new),
             Err(error) if affects_all(&error) => {
                 return Err(error.context(format!(
@@ -182,7 +207,7 @@ pub(crate) async fn all(session: &Session) -> anyhow::Result<()> {
         human::plural(restored, "stream")
     );
     if failed > 0 {
-        bail!("{summary}, {failed} failed; run the command again to try those");
+        bail!("{summary}, {failed} failed; remove the causes, and run the command again");
     }
     Ok(session.out.status(format_args!("{summary}"))?)
 }
@@ -214,6 +239,24 @@ fn stream_directories(source: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(dirs)
 }
 
+/// Like [`restore_if_missing`], but first lets the server give up a restore of the stream that was interrupted.
+async fn restore_when_free(session: &Session, dir: &Path) -> anyhow::Result<bool> {
+    let deadline = Instant::now() + RESERVATION_TIMEOUT;
+    loop {
+        match restore_if_missing(session, dir).await {
+            Err(error) if is_api_error(&error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code) => {
+                if Instant::now() >= deadline {
+                    return Err(
+                        error.context("the stream exists, or an earlier restore of it is still running")
+                    );
+                }
+                tokio::time::sleep(RESERVATION_POLL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Prints one line, and returns whether the stream was restored now.
 async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<bool> {
     let backup = Backup::open(session, dir)?;
@@ -222,12 +265,20 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
         Ok(info) => {
             let current: StreamState = from_value(&info["state"])?;
             let messages = Count::Exactly(current.messages);
+            // A restore that a cluster has left unfinished has no subjects or origins yet.
+            let is_unfinished = has_input(&backup.request["config"]) && !has_input(&info["config"]);
+            if is_unfinished {
+                bail!(
+                    "an unfinished restore has left stream {name}, with {messages}; delete it to restore the backup"
+                );
+            }
             if !continues(&current, &saved) {
                 bail!("another stream {name} exists, with {messages}; delete it to restore the backup");
             }
-            session
-                .out
-                .status(format_args!("{name}: already there, with {messages}"))?;
+            let in_backup = human::plural(saved.messages, "message");
+            session.out.status(format_args!(
+                "{name}: already there, with {messages}; the backup has {in_backup}"
+            ))?;
             return Ok(false);
         }
         Err(error) if is_api_error(&error, STREAM_NOT_FOUND.err_code) || error.is::<Violation>() => {}
@@ -244,8 +295,14 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
     Ok(true)
 }
 
+fn has_input(config: &Value) -> bool {
+    !(config["subjects"][0].is_null() && config["sources"][0].is_null() && config["mirror"].is_null())
+}
+
 /// Whether a stream can be the `saved` one, perhaps with later changes, rather than one that a client has created anew.
 fn continues(current: &StreamState, saved: &StreamState) -> bool {
-    let has_same_start = current.first_seq == saved.first_seq && current.messages > 0 && saved.messages > 0;
-    current.last_seq >= saved.last_seq && (!has_same_start || current.first_ts == saved.first_ts)
+    // A first message whose sequence the backup covers cannot be newer than the backup.
+    let is_newer =
+        current.messages > 0 && current.first_seq <= saved.last_seq && current.first_ts.0 > saved.last_ts.0;
+    current.last_seq >= saved.last_seq && !is_newer
 }

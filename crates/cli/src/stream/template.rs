@@ -1,23 +1,27 @@
 //! `stream template`: templates that create a stream per subject. nats-server has not supported them since 2.11;
 //! Natterjack does.
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use natterjack_changes::Count;
 use serde_json::{Value, json};
 
 use super::config;
 use crate::jetstream::listing;
 use crate::preview;
-use crate::session::{Session, from_value, validate_name};
+use crate::session::{NoJetStream, Session, from_value, validate_name};
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     // Check for JetStream first: a server without templates has no responder, which would be reported as JetStream
     // being disabled.
     session.api("INFO", &Value::Null).await?;
-    command(session, path)
-        .await
-        .context("stream templates are a natterjack-server extension")
+    command(session, path).await.map_err(|error| {
+        if error.is::<NoJetStream>() {
+            error.context("stream templates are a natterjack-server extension")
+        } else {
+            error
+        }
+    })
 }
 
 async fn command(session: &Session, path: &str) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! Backups, made and restored here and by the official tool, which `NATS_CLI` names.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use crate::support::Server;
 use crate::tool::{fails, json, ok, run};
@@ -81,6 +82,76 @@ fn the_restore_of_an_account_can_be_continued() {
     ok(&server, "str rm B -f");
     assert!(ok(&server, &restore).ends_with("2 streams restored, 2 already there\n"));
     assert_eq!(json(&server, "str state C -j")["state"]["messages"], 2);
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_continues_at_once_and_sources_repeat_nothing() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let messages = |count: u64| {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !run(&server, "str get COPY -S s.last")
+            .out
+            .contains(&format!("number{count}"))
+        {
+            assert!(Instant::now() < deadline, "message {count} was not copied");
+        }
+        json(&server, "str state COPY -j")["state"]["messages"].clone()
+    };
+    fill(&server);
+    ok(&server, "str add COPY --source S --defaults");
+    ok(&server, "pub -J s.last number51");
+    assert_eq!(messages(51), 51);
+    ok(&server, &format!("backup account {}", dir.path().display()));
+    ok(&server, "str rm COPY -f");
+    ok(&server, "str rm S -f");
+    // A restore that sends no chunk keeps the name for some seconds.
+    let client = natterjack_client::connect(server.url()).await.unwrap();
+    let begun = client
+        .request("$JS.API.STREAM.RESTORE.S", r#"{"config": {"name": "S"}}"#)
+        .await
+        .unwrap();
+    assert!(String::from_utf8_lossy(begun.payload()).contains("deliver_subject"));
+    ok(
+        &server,
+        &format!("backup restore account {}", dir.path().display()),
+    );
+    ok(&server, "pub -J s.last number52");
+    assert_eq!(messages(52), 52);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_fails_if_its_server_stops_before_the_response() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    fill(&server);
+    ok(&server, &format!("backup stream S {}", dir.path().display()));
+    let client = natterjack_client::connect(server.url()).await.unwrap();
+    let mut requests = client.subscribe("mock.>").await.unwrap();
+    client.flush().await.unwrap();
+    let stopping = tokio::spawn(async move {
+        while let Some(request) = requests
+            .next()
+            .await
+            .filter(|request| !request.payload().is_empty())
+        {
+            let response = r#"{"deliver_subject": "mock.chunks"}"#;
+            client.publish(request.reply().unwrap(), response).await.unwrap();
+        }
+        client.close().await;
+    });
+    let error = fails(
+        &server,
+        &format!(
+            "backup restore stream {} --js-api-prefix mock",
+            dir.path().display()
+        ),
+    );
+    assert!(
+        error.contains("the server that took the archive has stopped"),
+        "{error}"
+    );
+    stopping.await.unwrap();
 }
 
 #[test]

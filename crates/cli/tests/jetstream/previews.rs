@@ -72,7 +72,8 @@ impl Case<'_> {
         }
         for seq in 1..=self.random.random_range(20..40) {
             let subject = self.pick(SUBJECTS);
-            self.api.0.request(subject, "payload").await.unwrap();
+            let size = if self.random.random_bool(0.1) { 90 } else { 1 };
+            self.api.0.request(subject, "x".repeat(size)).await.unwrap();
             if retention == "limits" && self.random.random_bool(0.15) {
                 self.call("STREAM.MSG.DELETE.S", json!({"seq": seq})).await;
             } else {
@@ -145,8 +146,7 @@ impl Case<'_> {
         };
         let deleted = before - self.wait_for_at_most(before - least).await;
         match count {
-            // All messages have the same size, so the estimate is exact.
-            Count::Exactly(number) | Count::About(number) => assert_eq!(deleted, number),
+            Count::Exactly(number) => assert_eq!(deleted, number),
             Count::AtMost(number) => assert!(deleted <= number, "{deleted} were deleted"),
         }
     }
@@ -164,7 +164,10 @@ impl Case<'_> {
         self.fill("limits", 0).await;
         let limit = self.random.random_range(most / 10 + 1..most);
         let count = self.edit(key, limit.into(), 0).await;
-        assert!(!matches!(count, Count::AtMost(_)), "{key}: {count:?}");
+        assert!(
+            key == "max_bytes" || matches!(count, Count::Exactly(_)),
+            "{key}: {count:?}"
+        );
         // A stream that discards new messages may now be beyond its limit.
         if count.number() == 0 {
             self.edit("discard", "old".into(), 0).await;

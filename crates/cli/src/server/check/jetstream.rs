@@ -3,6 +3,7 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::{ConsumerInfo, PriorityPolicy};
+use natterjack_jsapi::headers::{KV_OPERATION, MARKER_REASON};
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
@@ -11,6 +12,7 @@ use super::thresholds::Thresholds;
 use super::{seconds, threshold};
 use crate::input::values::{now, to_f64};
 use crate::jetstream::listing::{self, Listing, Unavailable};
+use crate::jetstream::stored;
 use crate::kv::bucket::{self, Kind};
 use crate::server::report::percent;
 use crate::session::{Session, from_value};
@@ -316,16 +318,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         }
     }
     if let Some(key) = args.non_empty("key") {
-        let request = json!({"last_by_subj": format!("$KV.{name}.{key}")});
-        let found = session.api(&format!("STREAM.MSG.GET.KV_{name}"), &request).await;
-        // A delete marker has headers and no payload.
-        match found {
-            Ok(found) if found["message"]["hdrs"].is_null() || !found["message"]["data"].is_null() => {
-                outcome.ok(format!("key {key} found"));
-            }
-            Ok(_) => outcome.critical(format!("key {key} is deleted")),
-            Err(_) => outcome.critical(format!("key {key} not found")),
-        }
+        check_key(session, name, key, outcome).await;
     }
     let bytes = to_f64(info.state.bytes);
     outcome.metrics.push(Metric {
@@ -348,6 +341,22 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         outcome.critical(stream.reason);
     }
     Ok(())
+}
+
+async fn check_key(session: &Session, bucket: &str, key: &str, outcome: &mut Outcome) {
+    let request = json!({"last_by_subj": format!("$KV.{bucket}.{key}")});
+    match stored::get(session, &format!("KV_{bucket}"), &request).await {
+        Ok(Some(found))
+            if [KV_OPERATION, MARKER_REASON]
+                .iter()
+                .any(|name| found.header(name).is_some()) =>
+        {
+            outcome.critical(format!("key {key} is deleted"))
+        }
+        Ok(Some(_)) => outcome.ok(format!("key {key} found")),
+        Ok(None) => outcome.critical(format!("key {key} not found")),
+        Err(error) => outcome.critical(format!("key {key} cannot be read: {error:#}")),
+    }
 }
 
 async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {

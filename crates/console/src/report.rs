@@ -200,6 +200,8 @@ report_types! {
 
     pub struct ConsumerConfig {
         #[serde(skip_serializing_if = "String::is_empty")]
+        pub durable_name: String,
+        #[serde(skip_serializing_if = "String::is_empty")]
         pub deliver_subject: String,
         #[serde(skip_serializing_if = "String::is_empty")]
         pub filter_subject: String,

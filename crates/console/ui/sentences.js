@@ -51,6 +51,7 @@ const STATES = {
   paused: ["paused", "muted"],
   silent: ["no answer", "bad"],
   slow: ["slow", "warn"],
+  refusing: ["refuses messages", "bad"],
   source_failing: ["source failing", "warn"],
   stalled: ["stalled", "warn"],
   unhealthy: ["unhealthy", "bad"],

@@ -70,6 +70,19 @@ pub fn of_server(varz: &Value) -> Vec<Usage> {
     figures.into_iter().filter_map(usage).collect()
 }
 
+/// What the `max_bytes` of a server's streams has reserved. Reserving everything is no fault, so no rule reads this.
+pub fn reserved(varz: &Value) -> Vec<Usage> {
+    let usage = |resource: &str| {
+        let jetstream = &varz["jetstream"];
+        let used = jetstream["stats"][format!("reserved_{resource}")]
+            .as_u64()
+            .filter(|used| *used > 0)?;
+        let limit = jetstream["config"][format!("max_{resource}")].as_i64()?;
+        Some(Usage::new(&format!("reserved {resource}"), used, limit))
+    };
+    ["storage", "memory"].into_iter().filter_map(usage).collect()
+}
+
 /// The JetStream usage of an account, or of each of its tiers. `max_consumers` applies to each stream, so it is left out.
 pub fn of_account(account: &AccountInfo) -> Vec<Usage> {
     let of_tier = |tier: &str, limits: &Limits, [storage, memory, streams]: [u64; 3]| {

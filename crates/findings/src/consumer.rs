@@ -14,6 +14,8 @@ const FAILURE_REPORTED_FOR: Nanos = Nanos::from_secs(3600);
 /// An ephemeral consumer that removes itself this soon is only waiting for that when its client is gone.
 const SELF_REMOVAL_MAX: Nanos = Nanos::from_secs(600);
 const REDELIVERIES_MAX: u64 = 100;
+/// The same while nothing is acknowledged. Fewer may be single bad messages.
+const FRUITLESS_REDELIVERIES_MAX: u64 = 9;
 const BACKLOG_MAX: u64 = 1_000_000;
 /// The reasons of `CONSUMER.EXPLAIN` that blame a client which is present.
 const CLIENT_REASONS: [&str; 3] = ["flow_control", "request_refused", "pinned"];
@@ -27,7 +29,10 @@ pub struct Explanation {
     pub next_age: Option<i64>,
     /// Messages that reached `max_deliver` and have no dead letter.
     pub given_up: Occurrences,
+    /// Dead letters, less those that were redriven.
     pub dead_lettered: Occurrences,
+    /// Workers' reports that they are still processing a message.
+    pub progress: Occurrences,
     /// Why it delivers nothing, the most urgent first.
     pub reasons: Vec<Reason>,
 }
@@ -75,6 +80,12 @@ impl Facts<'_> {
         )
     }
 
+    /// Whether a worker has extended the ack wait of its message.
+    fn has_progress(&self) -> bool {
+        self.explanation
+            .is_some_and(|explanation| explanation.progress.is_within(self.info.config.ack_wait))
+    }
+
     /// Whether a message has waited for a while, as far as that is known.
     fn has_old_message(&self) -> bool {
         match self.explanation {
@@ -102,7 +113,8 @@ impl Facts<'_> {
     fn nobody_pulls(&self) -> Option<String> {
         let info = self.info;
         // A worker does not pull while it processes its batch.
-        let has_batch = info.num_ack_pending > 0 && self.since_delivery() < info.config.ack_wait;
+        let has_batch =
+            info.num_ack_pending > 0 && (self.since_delivery() < info.config.ack_wait || self.has_progress());
         let is_working = has_batch || self.since_ack() < STALLED_AFTER;
         let is_unpulled = info.config.deliver_subject.is_empty() && info.num_waiting == 0 && !is_working;
         (is_unpulled && self.is_stalled() && self.stalled_by_client().is_none())
@@ -137,8 +149,10 @@ impl Facts<'_> {
             .ok()
             .filter(|max| *max > 0)?;
         // A busy consumer touches the limit all the time, and a stuck one keeps redelivering.
-        let is_stuck =
-            self.info.num_pending > 0 && self.has_old_message() && self.since_ack() >= STALLED_AFTER;
+        let is_stuck = self.info.num_pending > 0
+            && self.has_old_message()
+            && self.since_ack() >= STALLED_AFTER
+            && !self.has_progress();
         (is_stuck && self.counted_acks() >= max).then(|| {
             format!(
                 "delivery is stalled at the limit of {}",
@@ -172,7 +186,7 @@ impl Facts<'_> {
         );
         letters.is_within(FAILURE_REPORTED_FOR).then(|| {
             format!(
-                "it has published {} to {subject:?}",
+                "it has published {} to {subject:?}, not counting redriven ones",
                 plural(letters.count, "dead letter")
             )
         })
@@ -214,6 +228,12 @@ impl Facts<'_> {
             .num_redelivered
             .min(self.info.num_ack_pending)
             .unsigned_abs();
+        let patience = Nanos(self.info.config.ack_wait.0.saturating_mul(2)).max(STALLED_AFTER);
+        if count > FRUITLESS_REDELIVERIES_MAX && self.since_ack() >= patience && !self.has_progress() {
+            return Some(format!(
+                "{count} messages are being redelivered, and none is acknowledged"
+            ));
+        }
         (count > REDELIVERIES_MAX).then(|| format!("{count} messages are being redelivered"))
     }
 }

@@ -97,6 +97,9 @@ rules! {
     DAMAGED_MESSAGES "damaged_messages", "damaged messages", Critical, Stream,
         ["has damaged messages", "have damaged messages"],
         "Check the server's disk and log. Without another replica, only a backup still has these messages.";
+    DATA_LOST "data_lost", "lost data", Critical, Stream,
+        ["has lost data", "have lost data"],
+        "Restore it from a backup, or have its publishers send their messages again.";
     OFFLINE_REPLICAS "offline_replicas", "offline replicas", Warning, Stream,
         ["has an offline replica", "have an offline replica"],
         "Bring the servers back online.";
@@ -107,8 +110,8 @@ rules! {
         ["has a lagging replica", "have a lagging replica"],
         "If the lag does not shrink, check that server's disk and network.";
     STREAM_FULL "stream_full", "nearly full streams", Warning, Stream,
-        ["is nearly full", "are nearly full"],
-        "Raise the limit that it is about to reach.";
+        ["is full or nearly full", "are full or nearly full"],
+        "Raise its limit, or delete messages that are no longer needed.";
     SOURCE_DISCONNECTED "source_disconnected", "disconnected mirrors and sources", Warning, Stream,
         ["cannot copy from its origin", "cannot copy from an origin"],
         "Check that the origin stream exists and can be reached.";

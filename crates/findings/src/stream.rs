@@ -22,22 +22,26 @@ pub enum Limit {
     Server,
     Account,
     Stream,
+    Subject,
+    Size,
 }
 
 impl Limit {
     /// The limit that `error` names. Other refusals are part of how applications work, as with optimistic locking, or
-    /// are faults of a single message.
+    /// are malformed messages.
     pub fn of(error: &ApiError) -> Option<Self> {
         if *error == errors::INSUFFICIENT_RESOURCES {
             Some(Self::Server)
         } else if *error == errors::ACCOUNT_RESOURCES_EXCEEDED {
             Some(Self::Account)
+        } else if *error == errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM {
+            Some(Self::Size)
         } else {
-            matches!(
-                &*error.description,
-                "maximum messages exceeded" | "maximum bytes exceeded"
-            )
-            .then_some(Self::Stream)
+            match &*error.description {
+                "maximum messages exceeded" | "maximum bytes exceeded" => Some(Self::Stream),
+                "maximum messages per subject exceeded" => Some(Self::Subject),
+                _ => None,
+            }
         }
     }
 }
@@ -70,6 +74,10 @@ fn refusing(facts: &Facts<'_>) -> Option<String> {
         Limit::Server => "the server's max_file_store or max_memory_store",
         Limit::Account => "the account's storage limit",
         Limit::Stream => "its max_msgs or max_bytes",
+        // Applications use a single message per subject as a lock, or to drop duplicates.
+        Limit::Subject if facts.config.max_msgs_per_subject == 1 => return None,
+        Limit::Subject => "its max_msgs_per_subject",
+        Limit::Size => "its max_msg_size",
     };
     Some(format!(
         "it has refused {} at {limit}",

@@ -43,7 +43,14 @@ fn abandoned(change: impl FnOnce(&mut ConsumerInfo, &mut Explanation)) -> Vec<&'
 #[test]
 fn only_a_backlog_without_a_worker_is_reported() {
     assert_eq!(abandoned(|_, _| {}), ["nobody_pulls"]);
-    let normal: [fn(&mut ConsumerInfo, &mut Explanation); 6] = [
+    let normal: [fn(&mut ConsumerInfo, &mut Explanation); 7] = [
+        |info, explanation| {
+            (
+                info.num_ack_pending,
+                info.config.max_ack_pending,
+                explanation.progress,
+            ) = (1, 1, Occurrences::new(8, ago(5), NOW))
+        },
         |_, explanation| explanation.next_age = Some(SECOND),
         |info, _| info.num_waiting = 1,
         |info, _| (info.num_ack_pending, info.delivered.last_active) = (1, Some(ago(20))),
@@ -55,6 +62,17 @@ fn only_a_backlog_without_a_worker_is_reported() {
     ];
     for (number, change) in normal.into_iter().enumerate() {
         assert!(abandoned(change).is_empty(), "{number}");
+    }
+}
+
+#[test]
+fn few_redeliveries_are_reported_only_without_acks() {
+    for (count, last_ack, expected) in [(10, 60, &["redeliveries"][..]), (9, 60, &[]), (10, 59, &[])] {
+        let found = abandoned(|info, _| {
+            (info.num_waiting, info.num_ack_pending, info.num_redelivered) = (1, count, count);
+            info.ack_floor.last_active = Some(ago(last_ack));
+        });
+        assert_eq!(found, expected);
     }
 }
 
@@ -98,6 +116,16 @@ fn a_limit_is_near_from_80_percent() {
     (tier.storage, tier.limits.max_storage, tier.streams) = (10, 10, 4);
     let problem = capacity::examine_account(&capacity::of_account(&account)).unwrap();
     assert_eq!(problem.cause, "its limit for R3 storage is reached");
+}
+
+#[test]
+fn reserved_storage_is_shown_but_is_no_shortage() {
+    let varz = json!({"jetstream": {"stats": {"storage": 1, "reserved_storage": 20}, "config": {"max_storage": 20}}});
+    assert_eq!(
+        capacity::reserved(&varz),
+        [Usage::new("reserved storage", 20, 20)]
+    );
+    assert!(capacity::shortage(&capacity::of_server(&varz)).is_none());
 }
 
 #[test]

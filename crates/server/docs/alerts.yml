@@ -147,6 +147,12 @@ groups:
         annotations:
           summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' refuses messages at a limit of the server, the account or the stream."
           runbook: findings.md#refused_publishes
+      - alert: NatterjackDataLost
+        expr: max by (job, account, stream) (natterjack_finding{finding="data_lost"})
+        labels: { severity: critical }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' has lost data, or may have."
+          runbook: findings.md#data_lost
       - alert: NatterjackMessagesDamaged
         expr: max by (job, instance, account, stream) (natterjack_finding{finding="damaged_messages"})
         for: 1m
@@ -292,7 +298,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Consumer '{{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }}' has delivered messages, but receives no acks."
-          runbook: findings.md#max_ack_pending
+          runbook: findings.md#redeliveries
       - alert: NatterjackConsumerStalled
         expr: max by (job, account, stream, consumer) (natterjack_finding{finding="consumer_stalled"})
         for: 5m

@@ -469,6 +469,11 @@ const cases = {
     await press(page, "Review");
     await sees(page, "These differences also undo that change.");
     await row(page, /^description Changed meanwhile Every order/);
+    await jetstream(nc, API_OPTIONS).publish("orders.eu", "late");
+    await press(page, "Apply");
+    await refusal(page, "This deletes more by now.");
+    await sees(page, "This deletes 6 messages");
+    assert.equal(await stored(), 46);
     await confirm(page, "Apply");
     assert.equal(await stored(), 40);
     await follow(page, "Configuration");

@@ -20,6 +20,7 @@ fn describe(rule: &Rule) -> (Source, Command) {
         (rules::SLOW_CLIENTS, _) => (Source::Servers, Inspect::SlowClients),
         (rules::STREAM_UNAVAILABLE, _) => (Source::Streams, Inspect::Streams),
         (rules::REFUSED_PUBLISHES, _) => (Source::Refusals, Inspect::Stream),
+        (rules::DATA_LOST, _) => (Source::Servers, Inspect::Stream),
         (rules::OLD_WORK, _) => (Source::Streams, Inspect::Consumers),
         (rules::CONSUMER_UNAVAILABLE, _) => (Source::Consumers, Inspect::Streams),
         (
@@ -112,7 +113,16 @@ impl Found {
     }
 
     fn add_consumers(&mut self, snapshot: &Snapshot) {
+        let down: BTreeSet<_> = snapshot
+            .unavailable_streams
+            .iter()
+            .map(|(account, stream)| (account, &stream.name))
+            .collect();
         for (account, (stream, consumer)) in &snapshot.unavailable_consumers {
+            // The finding about the stream covers its consumers.
+            if down.contains(&(account, stream)) {
+                continue;
+            }
             let problem = rules::CONSUMER_UNAVAILABLE.because(&consumer.reason);
             self.add([problem], |cause| {
                 Finding::of_asset(account, &[stream, &consumer.name], cause)

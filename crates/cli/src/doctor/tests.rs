@@ -98,7 +98,7 @@ fn a_check_without_its_data_does_not_pass() {
         .iter()
         .find(|entry| entry["check"] == "CPU usage");
     assert_eq!(cpu.unwrap()["status"], "skip");
-    assert!(output(&snapshot, false).0.contains("7 checks not run: no login"));
+    assert!(output(&snapshot, false).0.contains("8 checks not run: no login"));
 }
 
 #[test]

@@ -95,7 +95,12 @@ pub(super) async fn preview(
 ) -> Result<Value, Failure> {
     let new = entered(request)?;
     let (info, impact) = if request.version.is_empty() {
-        (Value::Null, Ok(Impact::default()))
+        let impact = if request.consumer.is_empty() {
+            stream::create(&Lookups::new(connection, request), &new).await
+        } else {
+            Ok(Impact::default())
+        };
+        (Value::Null, impact)
     } else {
         let info = info(connection, request).await?;
         let api = Lookups::new(connection, request);

@@ -46,6 +46,11 @@ impl ConsumerRow {
         self.reasons.first().map_or("", |reason| &reason.reason)
     }
 
+    /// False if only its name is known.
+    pub(super) const fn is_ephemeral(&self) -> bool {
+        self.consumer.config.durable_name.is_empty() && !self.consumer.config.ack_policy.is_empty()
+    }
+
     pub(crate) fn key(&self) -> [&str; 4] {
         [&self.site, &self.account, &self.stream, &self.consumer.name]
     }

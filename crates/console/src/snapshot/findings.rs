@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashSet};
 use natterjack_findings::{Finding, Level, Problem, Rule, Scope, Subject, rules};
 use serde::Serialize;
 
+use super::consumers::ConsumerRow;
 use super::servers::{ServerRow, ServerState};
-use super::streams::Health;
+use super::streams::{Health, StreamRow};
 use super::{Snapshot, site};
 use crate::report::Report;
 
@@ -116,14 +117,27 @@ impl Groups {
             };
             self.add(&row.site, subject, rules::STREAM_UNAVAILABLE.because(cause));
         }
-        for row in snapshot.consumers.iter().filter(|row| row.state == "offline") {
+        // The finding about a stream covers its consumers, and a client creates its ephemeral consumer again by itself.
+        let is_down = |row: &&StreamRow| matches!(row.state, Health::Offline | Health::NoLeader);
+        let down: HashSet<_> = snapshot
+            .streams
+            .iter()
+            .filter(is_down)
+            .map(|row| [&row.site, &row.account, &row.name])
+            .collect();
+        let is_unavailable = |row: &&ConsumerRow| {
+            row.state == "offline"
+                && !row.is_ephemeral()
+                && !down.contains(&[&row.site, &row.account, &row.stream])
+        };
+        for row in snapshot.consumers.iter().filter(is_unavailable) {
             let subject = Subject {
                 account: row.account.clone(),
                 stream: row.stream.clone(),
                 consumer: row.consumer.name.clone(),
                 ..Subject::default()
             };
-            let cause = "its stream has no leader, or its own server is offline";
+            let cause = "too many of its servers are offline";
             self.add(&row.site, subject, rules::CONSUMER_UNAVAILABLE.because(cause));
         }
     }

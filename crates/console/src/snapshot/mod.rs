@@ -54,6 +54,7 @@ impl Snapshot {
             consumers.extend(own);
             streams.push(stream);
         }
+        streams::add_findings(&mut streams, reports);
         consumers::add_reasons(&mut consumers, reports);
         consumers::add_failures(&mut consumers, reports);
         servers.sort_by_key(|server| server.state);

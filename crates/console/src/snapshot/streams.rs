@@ -1,7 +1,8 @@
 //! Merges the meta state and the replicas of each stream into one row, and decides its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
+use natterjack_findings::rules;
 use serde::Serialize;
 
 use super::history::History;
@@ -22,6 +23,8 @@ pub(crate) enum Health {
     NoLeader,
     /// It has lost messages.
     Damaged,
+    /// It has recently refused messages at a limit.
+    Refusing,
     /// Only servers without a report could tell.
     Unknown,
     /// It has a leader, and a replica is offline.
@@ -39,6 +42,7 @@ impl From<Health> for &'static str {
             Health::Offline => "offline",
             Health::NoLeader => "no_leader",
             Health::Damaged => "damaged",
+            Health::Refusing => "refusing",
             Health::Unknown => "unknown",
             Health::Degraded => "degraded",
             Health::Behind => "behind",
@@ -297,4 +301,32 @@ pub(super) fn merge(sources: &Sources<'_>, servers: &[ServerRow]) -> StreamRow {
     };
     row.state = health(&row, best.is_some(), servers);
     row
+}
+
+/// Marks the streams with a critical finding that their replicas do not show.
+pub(super) fn add_findings(rows: &mut [StreamRow], reports: &[Report]) {
+    let mut states = HashMap::<[&str; 3], Health>::new();
+    for (rule, state) in [
+        (rules::REFUSED_PUBLISHES, Health::Refusing),
+        (rules::DATA_LOST, Health::Damaged),
+    ] {
+        for report in reports {
+            for finding in report
+                .findings
+                .iter()
+                .flatten()
+                .filter(|finding| finding.rule == rule.id)
+            {
+                states.insert(
+                    [site(report), &finding.subject.account, &finding.subject.stream],
+                    state,
+                );
+            }
+        }
+    }
+    for row in rows {
+        if let Some(state) = states.get(&[&*row.site, &row.account, &row.name]).copied() {
+            row.state = row.state.min(state);
+        }
+    }
 }

@@ -62,11 +62,7 @@ fn a_dead_server_takes_its_streams_offline_and_each_stream_is_listed_once() {
         report("b", &["c"], &replica("a", false, 9)),
         report("a", &["c"], &replica("a", true, 10)),
     ]));
-    let expected = [
-        "server_offline c",
-        "stream_unavailable R1",
-        "consumer_unavailable R1cached",
-    ];
+    let expected = ["server_offline c", "stream_unavailable R1"];
     assert_eq!(problems(&snapshot), expected);
     let [offline, degraded] = &snapshot.streams[..] else {
         panic!()

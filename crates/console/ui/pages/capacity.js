@@ -11,7 +11,7 @@ import { stack } from "../views.js";
 /** @typedef {import("../types.js").Usage} Usage */
 
 /** @type {(usage: Usage, amount: number) => string} */
-const amountOf = ({ resource }, amount) => (["storage", "memory"].includes(resource) ? bytes(amount) : exact(amount));
+const amountOf = ({ resource }, amount) => (/storage|memory/.test(resource) ? bytes(amount) : exact(amount));
 
 /** @param {Usage} usage */
 const share = ({ percent, state }) => percent !== null && h("span", { class: `share ${stateOf(state)[1]}` },
@@ -21,8 +21,8 @@ const share = ({ percent, state }) => percent !== null && h("span", { class: `sh
 const COLUMNS = [
   { title: "Name", sort: "label", cell: (u) => [h("a", { href: href(u.kind, { name: u.name }) }, u.label), aside(u.site)] },
   { title: "Resource", sort: "resource", cell: (u) => [capitalize(u.resource), aside(u.tier)] },
-  { title: "Used", sort: "used", number: true, wide: true, cell: (u) => amountOf(u, u.used) },
-  { title: "Allowed", sort: "allowed", number: true, cell: (u) => (u.limit === null ? "no limit" : amountOf(u, u.limit)) },
+  { title: "Used", sort: "used", number: true, cell: (u) => [amountOf(u, u.used), u.limit !== null && h("span", { class: "aside narrow" }, `of ${amountOf(u, u.limit)}`)] },
+  { title: "Allowed", sort: "allowed", number: true, wide: true, cell: (u) => (u.limit === null ? "no limit" : amountOf(u, u.limit)) },
   { title: "Share", sort: "percent", number: true, cell: share },
 ];
 

@@ -53,7 +53,8 @@ export function redriveDialog(stream, which, title, report) {
     }
     if (refusal) throw new Error(refusal);
   }
-  const text = `Only ${which.consumer} gets the original again. A dead letter is deleted once its message is processed.`;
+  const scope = which.from || which.original ? "" : "This covers every page of the list. ";
+  const text = `${scope}Only ${which.consumer} gets the original again. A dead letter is deleted once its message is processed.`;
   return { title, confirm: "Redrive", content: [h("p", {}, text), progress], run };
 }
 

@@ -2,7 +2,7 @@
 
 import { consumerHref, get, href, streamHref } from "../api.js";
 import { alertBox, ask, impactOf } from "../dialogs.js";
-import { field, form, h, input } from "../dom.js";
+import { field, form, h, input, update } from "../dom.js";
 import { UNKNOWN } from "../format.js";
 import { formatted, fromMembers, members } from "../lib/json.js";
 import { access, afterLogin, call, currentAccount, outage } from "../login.js";
@@ -102,14 +102,26 @@ function editor(stream, kind, opened, back) {
     const change = { consumer: kind === "consumer" ? name : "", config: json.value };
     const { differences, impact, version } = await call(target, "preview", { ...change, version: opened.version });
     if (!differences.length) throw new Error("Nothing is changed.");
+    const shown = h("div", { role: "status" }, (!isNew || impact.effects.length > 0) && impactOf(impact));
+    let isRecounted = isNew;
+    async function run() {
+      // Messages may have arrived during the review. One more question is enough: a busy stream's count never settles.
+      const latest = isRecounted ? impact : (await call(target, "preview", { ...change, version })).impact;
+      isRecounted = true;
+      if (latest.deleted > impact.deleted || latest.effects.length > impact.effects.length) {
+        update(shown, impactOf(latest));
+        throw new Error("This deletes more by now. Nothing was applied; confirm again.");
+      }
+      await call(target, isNew ? "create" : "update", { ...change, version });
+    }
     const isDone = await ask({
       title: `${isNew ? "Create" : "Change"} ${noun} ${name}`, confirm: isNew ? "Create" : "Apply", isDestructive: impact.effects.length > 0,
       content: [
         !isNew && version !== opened.version &&
           h("p", { class: "impact warn" }, "Someone has changed the configuration since you opened it. These differences also undo that change."),
-        differenceTable(fields, differences, isNew), !isNew && impactOf(impact),
+        differenceTable(fields, differences, isNew), shown,
       ],
-      run: () => call(target, isNew ? "create" : "update", { ...change, version }),
+      run,
     });
     const place = { site: "", ...target };
     if (isDone) location.hash = kind === "consumer" ? consumerHref({ ...place, stream: stream.name, name }) : streamHref(place, target.name, { view });

@@ -19,6 +19,7 @@ export function follower(account, filter) {
   const toggle = h("button", { type: "submit", class: "primary" }, "Follow");
   const [error, state, figures] = [alertBox(), h("span", { role: "status" }), h("span")];
   const list = h("ol", { class: "messages", "aria-label": "Messages, newest first" });
+  const sent = h("p", { class: "note", role: "status" });
   let [received, skipped] = [0, 0];
   /** Identifies the subscription that is running, if any. @type {object | null} */
   let running = null;
@@ -70,12 +71,17 @@ export function follower(account, filter) {
 
   function publishDialog() {
     const { content, message } = messageFields({ value: !/[*>]/.test(subject.value) && subject.value });
-    return { title: "Publish a message", confirm: "Publish", content, run: () => call(account, "send", message()) };
+    async function run() {
+      await call(account, "send", message());
+      update(sent, "Published, without an acknowledgement. To learn whether a stream stores a message, publish it on that stream's page.");
+    }
+    update(sent);
+    return { title: "Publish a message", confirm: "Publish", content, run };
   }
   const element = h("div", {},
     form(() => (running ? stop() : start()), { class: "bar filters", "aria-label": "Follow a subject" },
       field("Subject to follow", subject), toggle, action(account, "Publish", publishDialog)),
-    error.element, h("p", { class: "note" }, state, figures), list);
+    error.element, sent, h("p", { class: "note" }, state, figures), list);
   return element;
 }
 

@@ -43,7 +43,7 @@ export function scanningList({ noun, load, paging, item }) {
   function render() {
     const { position, messages, scanned } = page;
     const searched = position.contains ? ` of ${exact(scanned)} searched` : "";
-    const state = isIncomplete() ? `; ${running ? "searching" : "stopped"} at sequence ${exact(page.next)}` : "";
+    const state = isIncomplete() ? `; ${running ? "searching" : "stopped"} at sequence ${exact(page.next)}` : page.next === null ? "" : " on this page";
     update(content,
       h("div", { class: "pager" }, h("span", { class: "muted", role: "status" }, plural(messages.length, noun) + searched + state),
         Boolean(position.contains || isIncomplete()) && step(running ? "Stop" : "Continue", isIncomplete(), running ? stop : scan), ...paging(page)),

@@ -132,7 +132,10 @@ export function streamPage(params) {
     const answer = await get("api/stream", { site, account, name }).catch((error) => ({ error }));
     body.hidden = answer.error?.status === 404;
     if (answer.error && tab && !body.hidden) return;
-    if (answer.error) return update(head, h("h1", {}, name), h("p", { class: "empty", role: "alert" }, messageOf(answer.error)));
+    if (answer.error) {
+      const hint = body.hidden && " A new one appears within a few seconds.";
+      return update(head, h("h1", {}, name), h("p", { class: "empty", role: "alert" }, messageOf(answer.error), hint));
+    }
     stream = { ...answer.stream, is_shadowed: answer.is_shadowed };
     const browsers = BROWSERS.filter(([, , kind]) => !kind || kind === stream.kind);
     const browser = browsers.find(([id]) => id === view);

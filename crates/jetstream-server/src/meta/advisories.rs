@@ -28,6 +28,7 @@ fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
 
 /// Announces that a stream has lost all or part of its only copy, in its account and in the system account.
 pub(crate) fn data_lost(node: &ClusterNode, stream: &Assigned, reason: &str) {
+    node.losses.record(stream, reason);
     let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
     let body = event("stream_data_lost", |o| {
         o.text("account", &stream.account);

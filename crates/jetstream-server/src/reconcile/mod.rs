@@ -5,6 +5,7 @@ pub(crate) mod availability;
 pub(crate) mod divergence;
 pub(crate) mod health;
 pub(crate) mod local_replicas;
+mod losses;
 mod monitor;
 pub(crate) mod node;
 mod node_impl;

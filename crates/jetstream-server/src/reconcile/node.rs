@@ -39,6 +39,7 @@ pub struct ClusterNode {
     /// Cached consumer names, for streams that go offline.
     pub(crate) consumer_names: Arc<ConsumerNames>,
     pub(crate) durables: DurableRecorder,
+    pub(crate) losses: super::losses::Losses,
     pub(super) monitor: Monitor,
 }
 
@@ -60,6 +61,7 @@ impl ClusterNode {
             jetstream: Arc::downgrade(jetstream),
             consumer_names: Arc::new(ConsumerNames::new()),
             durables: DurableRecorder::default(),
+            losses: super::losses::Losses::default(),
             monitor: Monitor::default(),
         });
         meta::join(&*node);

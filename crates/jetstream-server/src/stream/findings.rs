@@ -56,7 +56,7 @@ pub(crate) fn explain(group: &mut StreamGroup, id: u32, now: Now) -> Explanation
     let next_age = group.next_ts_ns(id).map(|ts| now.wall_ns.saturating_sub(ts));
     let consumers = group.consumers();
     let counts = consumers.ack_counts(id);
-    let letters = consumers.status(id, now).and_then(|status| status.dead_letters);
+
     let occurrences = |count, last_ns| Occurrences::new(count, GoTime(last_ns), GoTime(now.wall_ns));
     let reasons = consumers.explain(id, now).into_iter().map(|reason| Reason {
         reason: reason.name.to_owned(),
@@ -66,10 +66,8 @@ pub(crate) fn explain(group: &mut StreamGroup, id: u32, now: Now) -> Explanation
     Explanation {
         next_age,
         given_up: occurrences(counts.given_up, counts.last_given_up_ns),
-        dead_lettered: occurrences(
-            letters.map_or(0, |letters| letters.stored),
-            counts.last_dead_letter_ns,
-        ),
+        dead_lettered: occurrences(counts.dead_letters_left, counts.last_dead_letter_ns),
+        progress: occurrences(counts.progress, counts.last_progress_ns),
         reasons: reasons.collect(),
     }
 }

@@ -58,17 +58,25 @@ pub struct AckCounts {
     pub given_up: u64,
     /// When the latest of them did, nanoseconds since 1970.
     pub last_given_up_ns: i64,
+    /// Dead letters that were stored, less those that were redriven.
+    pub dead_letters_left: u64,
     /// When the latest dead letter was stored.
     pub last_dead_letter_ns: i64,
+    /// Reports of a worker that it is still processing a message, and the time of the latest.
+    pub progress: u64,
+    pub last_progress_ns: i64,
 }
 
 impl AckCounts {
-    const fn add(&mut self, kind: &AckKind<'_>) {
+    const fn add(&mut self, kind: &AckKind<'_>, now: Now) {
         match kind {
             AckKind::Ack | AckKind::Next(_) => self.acks = self.acks.saturating_add(1),
             AckKind::Nak(_) => self.naks = self.naks.saturating_add(1),
             AckKind::Term(_) => self.terms = self.terms.saturating_add(1),
-            AckKind::Progress | AckKind::Unknown => {}
+            AckKind::Progress => {
+                (self.progress, self.last_progress_ns) = (self.progress.saturating_add(1), now.wall_ns)
+            }
+            AckKind::Unknown => {}
         }
     }
 }
@@ -109,7 +117,7 @@ impl Consumer {
         };
         self.idle_since = Some(now.mono_ns).filter(|_| !self.is_push() || !self.active);
         let kind = AckKind::parse(body);
-        self.ack_counts.add(&kind);
+        self.ack_counts.add(&kind, now);
         let ack = &AckSubject {
             stream_seq: self.number_in(ack),
             ..*ack

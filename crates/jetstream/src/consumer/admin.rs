@@ -176,6 +176,8 @@ impl Consumers {
         let Some(consumer) = self.get_mut(id) else { return };
         consumer.last_delivered_wall = None;
         consumer.last_acked_wall = None;
+        // A reset is the remedy for messages that were given up, so it ends their finding.
+        consumer.ack_counts.last_given_up_ns = 0;
         consumer.last_list = LastPerSubject::default();
         consumer.held_pending = None;
         consumer.redeliver.clear();

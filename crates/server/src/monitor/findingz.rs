@@ -114,6 +114,11 @@ impl Examination {
             Instant::now() + STREAMS_TIMEOUT,
             jetstream.cluster_node().map(Arc::as_ref),
         );
+        for mut loss in node.map(ClusterNode::losses).unwrap_or_default() {
+            let account = server.broker.accounts.get(&loss.subject.account);
+            loss.subject.account_label = account.map(|account| account.tag()).unwrap_or_default();
+            self.findings.push(loss);
+        }
         let mut asking = Vec::<BoxFuture<'_, Option<Vec<Finding>>>>::new();
         for account in jetstream.accounts() {
             let owner = Arc::new(of_account(&account.account));

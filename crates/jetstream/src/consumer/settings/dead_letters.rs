@@ -159,6 +159,7 @@ impl Consumers {
             tracker.letters.stored = tracker.letters.stored.saturating_add(1);
             tracker.end_expiring(sseq);
             consumer.ack_counts.last_dead_letter_ns = now.wall_ns;
+            consumer.ack_counts.dead_letters_left = consumer.ack_counts.dead_letters_left.saturating_add(1);
             if *name != *consumer.state.extras().domain && name.len() <= NAME_BYTES_MAX {
                 consumer.change(Change::Domain { name });
             }

@@ -176,6 +176,7 @@ impl Consumer {
             .for_each(|lanes| lanes.enqueue(number, message.subject(), message.headers()));
         self.add_waiting(1);
         (self.num_pending, self.runnable) = (self.num_pending.saturating_add(1), true);
+        self.ack_counts.dead_letters_left = self.ack_counts.dead_letters_left.saturating_sub(1);
         Ok(redrive::QUEUED)
     }
 }

@@ -113,7 +113,7 @@ fn core_report(server: &Server) -> Report {
         None => broker.cluster_name(),
     };
     report.server.domain.clone_from(&broker.options.jetstream.domain);
-    report.server.usage = capacity::of_server(&varz);
+    report.server.usage = [capacity::of_server(&varz), capacity::reserved(&varz)].concat();
     let certificates = certificates(&varz).into_iter();
     report.server.certificates = certificates
         .map(|(listener, end)| (listener.to_owned(), end.to_string()))

@@ -49,6 +49,29 @@ fn servers_die() -> Outcome {
 }
 
 #[test]
+fn the_only_replica_is_lost() -> Outcome {
+    run(async {
+        let mut servers = cluster(3, &accounts("jetstream: enabled")).await?;
+        add_stream(&servers[0].client().await?, "R1", json!({})).await?;
+        let info = patient::api(&servers[0].client().await?, "STREAM.INFO.R1", "").await?;
+        let victim = info["cluster"]["leader"].as_str().ok_or("no leader")?;
+        patient::store(&servers[0].jetstream().await?, "R1", vec!["x".into()]).await?;
+        kill(&mut servers, victim).await?;
+        see_as(BOTH, &servers, rules::SERVER_OFFLINE, victim).await?;
+        let system = async_nats::ConnectOptions::with_user_and_password("sys".into(), "x".into());
+        request(
+            &system.connect(servers[0].url()).await?,
+            "SERVER.REMOVE",
+            &json!({"peer": victim}),
+        )
+        .await?;
+        see_as(&["sys"], &servers, rules::DATA_LOST, "R1").await?;
+        patient::api(&servers[0].client().await?, "STREAM.DELETE.R1", "").await?;
+        see_nothing(&servers[0]).await
+    })
+}
+
+#[test]
 fn the_disk_of_a_follower_hangs() -> Outcome {
     run(async {
         let disk = StallingDisk::new()?;

@@ -4,7 +4,7 @@ use async_nats::{Client, Message};
 use futures_util::StreamExt as _;
 use natterjack_findings::rules;
 use natterjack_jsapi::extensions::LOOK_AHEAD;
-use natterjack_tests::{Outcome, Server, eventually};
+use natterjack_tests::{Outcome, Server, cli_binary, eventually, finish};
 use serde_json::{Value, json};
 
 use super::{LIMIT, add_consumer, add_stream, page, read, repeat, request, run, see, see_nothing, start};
@@ -128,7 +128,8 @@ fn messages_keep_failing() -> Outcome {
                 .map(Vec::len),
             Some(1)
         );
-        Ok(())
+        request(&client, "CONSUMER.RESET.S.C", &json!({"seq": 102})).await?;
+        see_nothing(&server).await
     })
 }
 
@@ -146,7 +147,23 @@ fn messages_become_dead_letters() -> Outcome {
         see(&server, rules::DEAD_LETTERS_STUCK, "C").await?;
         add_stream(&client, "DEAD", json!({})).await?;
         see(&server, rules::DEAD_LETTERS, "C").await?;
-        see(&server, rules::BLOCKED_KEYS, "C").await
+        see(&server, rules::BLOCKED_KEYS, "C").await?;
+        let args = [
+            "consumer",
+            "redrive",
+            "S",
+            "C",
+            "--all",
+            "--force",
+            "--server",
+            server.url(),
+        ];
+        let redriven = finish(&cli_binary()?, &args).await?;
+        assert!(redriven.status.success(), "{}", redriven.stderr);
+        for _ in 0..2 {
+            answer(&client, pull(&client, "C", 1).await?, "+ACK").await?;
+        }
+        see_nothing(&server).await
     })
 }
 

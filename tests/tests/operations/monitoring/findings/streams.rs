@@ -35,7 +35,15 @@ fn a_full_stream_refuses_messages_and_batches() -> Outcome {
             1,
         )
         .await?;
-        see(&server, rules::REFUSED_PUBLISHES, "BATCHED").await
+        see(&server, rules::REFUSED_PUBLISHES, "BATCHED").await?;
+        let per_subject =
+            json!({"max_msgs_per_subject": 2, "discard": "new", "discard_new_per_subject": true});
+        for (name, config) in [("SMALL", json!({"max_msg_size": 1})), ("FEW", per_subject)] {
+            add_stream(&client, name, config).await?;
+            repeat(&server, &format!("PUB {name} 2\r\nxx\r\n"), 3).await?;
+            see(&server, rules::REFUSED_PUBLISHES, name).await?;
+        }
+        Ok(())
     })
 }
 

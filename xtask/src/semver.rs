@@ -16,6 +16,10 @@ const RELEASES: [(&str, &str); 3] = [
     ("57f54724", "tls"),
 ];
 
+/// These depend on openraft, whose helper crates the earlier releases did not pin. The tool ignores lock files, so it can
+/// build them only from the last release, which offers all that the earlier ones did.
+const LAST_RELEASE_ONLY: [&str; 2] = ["raft", "server"];
+
 /// Files whose items `natterjack-jetstream` re-exports from `natterjack-formats`. The tool reports these as missing, so
 /// `tests/tests/released` checks them instead.
 const MOVED: [&str; 3] = ["archive.rs:", "filestore/", "source/upstream.rs:"];
@@ -41,7 +45,11 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     for (commit, added) in RELEASES {
         crates.extend(added.split(' '));
         // One at a time, so that a false alarm cannot hide a failure to check another crate.
-        for name in &crates {
+        let is_last = RELEASES.last().is_some_and(|(last, _)| *last == commit);
+        for name in crates
+            .iter()
+            .filter(|name| is_last || !LAST_RELEASE_ONLY.contains(name))
+        {
             let (package, mut report) = (format!("--package=natterjack-{name}"), String::new());
             let arguments = [
                 "semver-checks",

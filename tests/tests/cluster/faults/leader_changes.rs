@@ -194,10 +194,11 @@ fn a_single_pull_that_only_the_killed_leader_got_is_ended_and_repeated() -> Outc
         client.request("s.first", "".into()).await?;
         let mut inbox = client.subscribe("inbox").await?;
         servers[2].signal(Signal::STOP)?;
+        let pull = || client.publish_with_reply("$JS.API.CONSUMER.MSG.NEXT.S.c", "inbox", "1".into());
+        pull().await?;
         // Repeated, so that one is recent however long the kill takes.
         let pulls = eventually("the end of the pull", SOON, || async {
-            let subject = "$JS.API.CONSUMER.MSG.NEXT.S.c";
-            client.publish_with_reply(subject, "inbox", "1".into()).await?;
+            pull().await?;
             Ok(None::<()>)
         });
         let status = async {

@@ -90,6 +90,9 @@ impl OwnedMessage {
             role: self.role,
             ..Routed::default()
         };
+        if has_leader {
+            dispatcher.account.deferrals.record_pull(&message);
+        }
         let delivered = dispatcher.route_once(&message);
         let Some(reply) = message.reply.filter(|_| !delivered) else {
             return;

@@ -149,6 +149,17 @@ impl Deferrals {
         self.is_active.load(Ordering::Acquire)
     }
 
+    /// Records `message`, which is about to be forwarded, if it is a pull request.
+    fn record_pull(&self, message: &Routed<'_>) {
+        if let Some(reply) = message.reply
+            && leaderless::pulled_stream(message.subject).is_some()
+        {
+            self.recent_pulls
+                .lock()
+                .push(message.subject, reply, message.payload(), clock::mono());
+        }
+    }
+
     fn dispatcher(&self) -> Option<Dispatcher> {
         let (broker, account) = self.owner.get()?;
         Some(Dispatcher::new(&broker.upgrade()?, &account.upgrade()?))
@@ -187,12 +198,16 @@ impl Deferrals {
     fn begin(
         &self,
         state: &mut State,
-        dispatcher: Dispatcher,
+        mut dispatcher: Dispatcher,
         stream: Arc<ReplicatedStream>,
         lost_pulls: Vec<Pull>,
     ) {
         let name = stream.name.as_bytes();
         if state.changes.contains_key(name) {
+            // The new leader has crashed before its own change was over. A task routes, since the state is locked here.
+            if !lost_pulls.is_empty() {
+                tokio::spawn(async move { recent_pulls::recover(&mut dispatcher, &lost_pulls) });
+            }
             return;
         }
         for subject in StreamSubject::all(&stream) {
@@ -255,14 +270,7 @@ impl Dispatcher {
                 }
             }
         }
-        if let Some(reply) = message.reply
-            && leaderless::pulled_stream(message.subject).is_some()
-        {
-            deferrals
-                .recent_pulls
-                .lock()
-                .push(message.subject, reply, message.payload(), clock::mono());
-        }
+        deferrals.record_pull(message);
         self.deliver_to_matches(message.subject, &matched, None, message) || self.defer_undelivered(message)
     }
 
@@ -377,5 +385,48 @@ mod tests {
         // The new leader has subscribed, but the queue is not released yet.
         account.subscribe(&Sub::service(b"s", Arc::new(Leader)));
         assert!(!dispatcher.route_or_defer(&publish));
+    }
+
+    #[derive(Debug, Default)]
+    struct Client(Notify);
+
+    impl Service for Client {
+        fn on_message(&self, _: &Routed<'_>, _: &mut Dispatcher) -> bool {
+            self.0.notify_one();
+            true
+        }
+    }
+
+    #[tokio::test]
+    async fn a_released_pull_is_ended_if_the_new_leader_crashes_during_the_change() {
+        let broker = Broker::new(Options::default(), "test").unwrap();
+        let account = broker.accounts.add(Account::new("A", true));
+        let stream = Arc::new(ReplicatedStream {
+            group: 1,
+            name: "S".into(),
+            subjects: Vec::new(),
+        });
+        let (client, deferrals) = (Arc::new(Client::default()), &account.deferrals);
+        let pull = Routed {
+            subject: b"$JS.API.CONSUMER.MSG.NEXT.S.c",
+            reply: Some(b"inbox"),
+            body: b"2",
+            ..Routed::default()
+        };
+        account.subscribe(&Sub::service(b"inbox", Arc::<Client>::clone(&client)));
+        account.subscribe(&Sub::service(pull.subject, Arc::new(Leader)));
+        OwnedMessage::new(&pull, 0).route(&mut Dispatcher::new(&broker, &account), true);
+        let recent = deferrals.recent_pulls.lock().for_stream(b"S", 0);
+        for lost_pulls in [Vec::new(), recent] {
+            let dispatcher = Dispatcher::new(&broker, &account);
+            deferrals.begin(
+                &mut deferrals.state.lock(),
+                dispatcher,
+                Arc::clone(&stream),
+                lost_pulls,
+            );
+        }
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(30), client.0.notified());
+        ended.await.unwrap();
     }
 }

@@ -39,7 +39,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             reload: Reload::Logged(|a, b| {
                 value_line("http_console_messages", &a.console_messages, &b.console_messages)
             }),
-            about: "Lets users log in to the console and read the messages, values and objects that their permissions allow.",
+            about: "Lets users log in to the console and read or follow the messages, values and objects that their permissions allow.",
             read: |_, value, p, f| set(&mut p.console_messages, f.flag(value)),
         },
         Key {
@@ -49,7 +49,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             reload: Reload::Logged(|a, b| {
                 value_line("http_console_actions", &a.console_actions, &b.console_actions)
             }),
-            about: "With `http_console_messages`, also lets them publish, delete, purge and pause there, within their permissions.",
+            about: "With `http_console_messages`, also lets them publish, create, edit, delete and redrive there, within their permissions.",
             read: |_, value, p, f| set(&mut p.console_actions, f.flag(value)),
         },
     ],

@@ -58,7 +58,11 @@ fn the_log_names_the_commit_of_the_checkout() -> Outcome {
             found.is_ok_and(|output| output.status.success())
         };
         if known("HEAD:./Cargo.toml") {
-            assert!(known(commit), "{commit} is no commit of this repository");
+            // A tree or a file can have the same short id.
+            assert!(
+                known(&format!("{commit}^{{commit}}")),
+                "{commit} is no commit of this repository"
+            );
         } else {
             assert_eq!(commit, "unknown");
         }

@@ -246,6 +246,12 @@ fn a_route_handshake_does_not_outlast_a_reload_of_its_settings() -> Outcome {
             route.send(login(before).as_bytes()).await?;
             while route.line().await? != "PONG" {}
             server.reload(&config(2, after)).await?;
+            if before != after {
+                // A task of its own checks the login again, and needs no more input for that.
+                let said = route.until_closed().await?;
+                assert!(said.contains("Authorization Violation"), "{said}");
+                continue;
+            }
             route.send(&[rest.as_slice(), b"PING\r\n"].concat()).await?;
             if is_kept {
                 while route.line().await? != "PONG" {}

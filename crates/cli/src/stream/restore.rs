@@ -304,5 +304,38 @@ fn continues(current: &StreamState, saved: &StreamState) -> bool {
     // A first message whose sequence the backup covers cannot be newer than the backup.
     let is_newer =
         current.messages > 0 && current.first_seq <= saved.last_seq && current.first_ts.0 > saved.last_ts.0;
-    current.last_seq >= saved.last_seq && !is_newer
+    let has_same_start = current.first_seq == saved.first_seq && current.messages > 0 && saved.messages > 0;
+    current.last_seq >= saved.last_seq && !is_newer && (!has_same_start || current.first_ts == saved.first_ts)
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_jsapi::GoTime;
+
+    use super::*;
+
+    fn state(first_seq: u64, last_seq: u64, first_ts: i64) -> StreamState {
+        StreamState {
+            messages: last_seq - first_seq + 1,
+            first_seq,
+            last_seq,
+            first_ts: GoTime(first_ts),
+            last_ts: GoTime(first_ts + 10),
+            ..StreamState::default()
+        }
+    }
+
+    #[test]
+    fn only_the_saved_stream_continues_its_backup() {
+        let saved = state(1, 5, 100);
+        assert!(continues(&state(1, 9, 100), &saved) && continues(&state(3, 9, 105), &saved));
+        for other in [
+            state(1, 4, 100),
+            state(1, 9, 50),
+            state(1, 9, 105),
+            state(3, 9, 200),
+        ] {
+            assert!(!continues(&other, &saved), "{other:?}");
+        }
+    }
 }

@@ -4,11 +4,12 @@ use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::json::JsonError;
 use natterjack_jsapi::stream::{Retention, StreamInfo};
 use natterjack_subject::{is_subset, matches};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::impact::{Count, Impact, plural};
 use crate::interest::{self, filters};
 use crate::queries::{self, Api, parse};
+use crate::stream::lowered;
 
 /// The effect if the stream's info is not available.
 const UNKNOWN_RETENTION: &str =
@@ -26,7 +27,7 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
     let is_covered = |old: &&[u8]| new_filters.iter().any(|new| is_subset(old, new));
     let is_narrower = !old_filters.iter().all(is_covered);
     if is_narrower || new.num_replicas != old.num_replicas {
-        let stream = stream_of(api, &consumer).await;
+        let stream = queries::stream(api, &consumer.stream_name).await;
         if is_narrower {
             add_narrowing(api, stream.as_ref(), &consumer, &new, &mut impact).await;
         }
@@ -36,13 +37,13 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
             [old.num_replicas, new.num_replicas].map(|n| if n == 0 { inherited } else { n });
         impact.add_replicas(before, after, "its position");
     }
-    let is_lower = |old: i64, new: i64| new > 0 && (old <= 0 || new < old);
-    if is_lower(old.max_deliver, new.max_deliver) && consumer.num_ack_pending > 0 {
+
+    if lowered(old.max_deliver, new.max_deliver).is_some() && consumer.num_ack_pending > 0 {
         let count = Count::AtMost(consumer.num_ack_pending.unsigned_abs());
         let text = format!("gives up on {count} awaiting an ack, if delivered that often already");
         impact.add("max_deliver", text);
     }
-    if is_lower(old.inactive_threshold.0, new.inactive_threshold.0) {
+    if lowered(old.inactive_threshold.0, new.inactive_threshold.0).is_some() {
         let text = format!(
             "deletes the consumer once it is unused for {}",
             new.inactive_threshold
@@ -96,7 +97,7 @@ pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
             plural(backlog, "message")
         ),
     );
-    match stream_of(api, &consumer).await {
+    match queries::stream(api, &consumer.stream_name).await {
         None => impact.add("", UNKNOWN_RETENTION),
         Some(stream) if stream.config.retention == Retention::Interest => {
             let is_certain = stream.state.consumer_count == 1 && !stream.config.allow_msg_schedules;
@@ -127,18 +128,12 @@ pub async fn reset(api: &impl Api, info: &Value, seq: u64) -> Result<Impact, Jso
     if skipped > 0 {
         let count = Count::AtMost(skipped);
         impact.add("", format!("skips {count} without an ack"));
-        let stream = stream_of(api, &consumer).await;
+        let stream = queries::stream(api, &consumer.stream_name).await;
         if stream.is_none_or(|stream| stream.config.retention != Retention::Limits) {
             impact.add_deletion("", count, skipped, "that only this consumer kept in the stream");
         }
     }
     Ok(impact)
-}
-
-async fn stream_of(api: &impl Api, consumer: &ConsumerInfo) -> Option<StreamInfo> {
-    let call = format!("STREAM.INFO.{}", consumer.stream_name);
-    let info = api.call(&call, &json!({})).await?;
-    parse(&info).ok().filter(|_| info["error"].is_null())
 }
 
 async fn unneeded_by_others(api: &impl Api, stream: &StreamInfo, consumer: &ConsumerInfo) -> u64 {

@@ -6,6 +6,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::json::{self, GoFields, JsonError};
 use natterjack_jsapi::stream::StreamInfo;
+use natterjack_jsapi::subjects::check_name;
 use serde_json::{Value, json};
 
 use crate::impact::Count;
@@ -29,22 +30,16 @@ pub(crate) fn parse<T: GoFields + Default>(value: &Value) -> Result<T, JsonError
     json::from_slice(value.to_string().as_bytes())
 }
 
-async fn request(api: &impl Api, call: &str, stream: &StreamInfo, body: Value) -> Option<Value> {
-    let call = format!("{call}.{}", stream.config.name);
+async fn request(api: &impl Api, call: &str, stream: &str, body: Value) -> Option<Value> {
+    let call = format!("{call}.{stream}");
     let response = api.call(&call, &body).await?;
     response["error"].is_null().then_some(response)
 }
 
-/// The info of another stream, whose `name` the user has entered.
+/// The info of the stream `name`, unless the name is invalid or the request fails.
 pub(crate) async fn stream(api: &impl Api, name: &str) -> Option<StreamInfo> {
-    let is_token = !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || ".*>".contains(c));
-    let response = api
-        .call(
-            &format!("STREAM.INFO.{}", is_token.then_some(name)?),
-            &Value::Null,
-        )
-        .await?;
-    parse(&response).ok()
+    check_name(name).ok()?;
+    parse(&request(api, "STREAM.INFO", name, json!({})).await?).ok()
 }
 
 /// The number of messages on each subject that matches `filter`, unless there are too many to list.
@@ -56,7 +51,13 @@ pub(crate) async fn subjects(
     if filter == ">" && stream.state.num_subjects > LISTED_MAX {
         return None;
     }
-    let response = request(api, "STREAM.INFO", stream, json!({"subjects_filter": filter})).await?;
+    let response = request(
+        api,
+        "STREAM.INFO",
+        &stream.config.name,
+        json!({"subjects_filter": filter}),
+    )
+    .await?;
     let listed = response["state"]["subjects"].as_object().into_iter().flatten();
     let listed: BTreeMap<String, u64> = listed
         .map(|(subject, count)| Some((subject.clone(), count.as_u64()?)))
@@ -75,7 +76,13 @@ pub(crate) async fn before_sequence(api: &impl Api, stream: &StreamInfo, seq: u6
     if matches!(bounds, Count::Exactly(_)) || state.num_deleted > LISTED_MAX {
         return bounds;
     }
-    let response = request(api, "STREAM.INFO", stream, json!({"deleted_details": true})).await;
+    let response = request(
+        api,
+        "STREAM.INFO",
+        &stream.config.name,
+        json!({"deleted_details": true}),
+    )
+    .await;
     let Some(deleted) = response
         .as_ref()
         .and_then(|info| info["state"]["deleted"].as_array())
@@ -97,7 +104,7 @@ pub(crate) async fn before_time(api: &impl Api, stream: &StreamInfo, time: GoTim
         return Count::Exactly(state.messages);
     }
     let body = json!({"start_time": time.to_string(), "next_by_subj": ">"});
-    let response = request(api, "STREAM.MSG.GET", stream, body).await;
+    let response = request(api, "STREAM.MSG.GET", &stream.config.name, body).await;
     let first_kept = response.and_then(|response| {
         let message = &response["message"];
         // Before 2.11, nats-server ignores `start_time`.
@@ -118,7 +125,13 @@ pub(crate) async fn consumers(api: &impl Api, stream: &StreamInfo) -> Vec<Consum
         if offset >= stream.state.consumer_count {
             break;
         }
-        let response = request(api, "CONSUMER.LIST", stream, json!({"offset": offset})).await;
+        let response = request(
+            api,
+            "CONSUMER.LIST",
+            &stream.config.name,
+            json!({"offset": offset}),
+        )
+        .await;
         let page = response.as_ref().and_then(|page| page["consumers"].as_array());
         let Some(page) = page.filter(|page| !page.is_empty()) else {
             break;

@@ -88,7 +88,7 @@ async fn add_work_queues(api: &impl Api, old: &StreamConfig, new: &StreamConfig,
 }
 
 /// The new limit, if there is one and it is lower than before. Zero and less mean no limit.
-fn lowered(old: i64, new: i64) -> Option<u64> {
+pub(crate) fn lowered(old: i64, new: i64) -> Option<u64> {
     (new > 0 && (old <= 0 || new < old)).then_some(new.unsigned_abs())
 }
 

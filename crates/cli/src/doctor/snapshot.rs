@@ -12,6 +12,7 @@ use natterjack_findings::stream::Refusals;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::errors::CONSUMER_NOT_FOUND;
 use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::StreamInfo;
 use serde::Deserialize as _;
@@ -28,7 +29,7 @@ use crate::session::{NO_META_LEADER, Session, from_value, is_api_error, parse_re
 const LISTS_IN_FLIGHT: usize = 16;
 /// Maximum number of accounts requested from a server.
 const ACCOUNTS_MAX: u32 = 100_000;
-const CONSUMER_NOT_FOUND: u16 = 10014;
+
 const NOT_ENABLED_FOR_ACCOUNT: u16 = 10039;
 const NOT_ENABLED: u16 = 10076;
 
@@ -168,7 +169,7 @@ impl Snapshot {
             match response {
                 Ok(response) => all.push((index, response)),
                 // An ephemeral consumer can end at any time.
-                Err(error) if is_api_error(&error, CONSUMER_NOT_FOUND) => {}
+                Err(error) if is_api_error(&error, CONSUMER_NOT_FOUND.err_code) => {}
                 Err(error) => {
                     failures += 1;
                     self.add_gap(

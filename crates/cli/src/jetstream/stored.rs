@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use natterjack_client::Headers;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::errors::NO_MESSAGE_FOUND;
 use serde_json::{Value, json};
@@ -24,25 +25,20 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    fn headers(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let lines = self.header_block.split(|byte| *byte == b'\n').skip(1);
-        lines.filter_map(|line| {
-            let colon = line.iter().position(|byte| *byte == b':')?;
-            Some((&line[..colon], line[colon + 1..].trim_ascii()))
-        })
+    fn headers(&self) -> Headers<'_> {
+        Headers::new(&self.header_block)
     }
 
     /// The first value of the header `name`.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let (_, value) = self.headers().find(|(key, _)| *key == name.as_bytes())?;
-        str::from_utf8(value).ok()
+        str::from_utf8(self.headers().get(name)?).ok()
     }
 
     pub(crate) fn as_received(&self, stream: &str) -> Received<'_> {
         Received {
             subject: self.subject.as_str().into(),
             reply: None,
-            headers: self.headers().collect(),
+            headers: self.headers().iter().collect(),
             header_block: self.header_block.as_slice().into(),
             payload: &self.payload,
             metadata: Some(Metadata {

@@ -38,7 +38,7 @@ struct Entry {
     pending: u64,
 }
 
-fn operation(operation: Option<&str>, reason: Option<&str>) -> &'static str {
+pub(crate) fn operation(operation: Option<&str>, reason: Option<&str>) -> &'static str {
     match (operation, reason) {
         (Some("DEL"), _) | (_, Some("Remove")) => "DELETE",
         (Some("PURGE"), _) | (_, Some("MaxAge" | "Purge")) => "PURGE",

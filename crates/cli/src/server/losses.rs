@@ -5,28 +5,28 @@ use std::collections::BTreeMap;
 use natterjack_changes::Count;
 use serde_json::{Value, json};
 
+use super::meta::{JSZ, has_offline_servers, warn_of_offline};
+use super::replicas::list;
 use super::system::gather;
 use crate::session::Session;
 use crate::view::human::plural;
 
-const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
-
 pub(super) async fn of_account(session: &Session, account: &str) -> anyhow::Result<String> {
     let responses = gather(session, JSZ, &json!({"account": account, "streams": true})).await?;
-    super::meta::warn_of_offline(&responses);
+    warn_of_offline(&responses);
     // Every replica reports its stream.
     let mut streams: BTreeMap<&str, u64> = BTreeMap::new();
     let accounts = responses
         .iter()
-        .flat_map(|response| items(&response["data"]["account_details"]));
-    for stream in accounts.flat_map(|account| items(&account["stream_detail"])) {
+        .flat_map(|response| list(&response["data"]["account_details"]));
+    for stream in accounts.flat_map(|account| list(&account["stream_detail"])) {
         let messages = streams
             .entry(stream["name"].as_str().unwrap_or_default())
             .or_default();
         *messages = stream["state"]["messages"].as_u64().unwrap_or(0).max(*messages);
     }
     let messages = Count::Exactly(streams.values().sum());
-    let unseen = if super::meta::has_offline_servers(&responses) {
+    let unseen = if has_offline_servers(&responses) {
         ", and also the streams that only offline servers have"
     } else {
         ""
@@ -48,8 +48,4 @@ pub(super) async fn of_server(session: &Session, name: &str) -> anyhow::Result<S
         ),
         None => "gives up the messages that no other server has; their number is unknown, since the server does not respond".to_owned(),
     })
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -15,7 +15,7 @@ use crate::view::output::log;
 use crate::view::{Cell, Table, human, outln};
 use natterjack_findings::replicas::{describe_down, is_down};
 
-const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
+pub(super) const JSZ: &str = "$SYS.REQ.SERVER.PING.JSZ";
 /// Maximum wait for a change to show in the meta group.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

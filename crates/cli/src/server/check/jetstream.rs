@@ -347,9 +347,7 @@ async fn check_key(session: &Session, bucket: &str, key: &str, outcome: &mut Out
     let request = json!({"last_by_subj": format!("$KV.{bucket}.{key}")});
     match stored::get(session, &format!("KV_{bucket}"), &request).await {
         Ok(Some(found))
-            if [KV_OPERATION, MARKER_REASON]
-                .iter()
-                .any(|name| found.header(name).is_some()) =>
+            if crate::kv::operation(found.header(KV_OPERATION), found.header(MARKER_REASON)) != "PUT" =>
         {
             outcome.critical(format!("key {key} is deleted"))
         }

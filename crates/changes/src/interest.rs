@@ -1,7 +1,7 @@
 //! Bounds on the messages that consumers still need, which an interest stream keeps.
 //!
-//! The API tells how many messages each consumer needs, but not which. The numbers of consumers with disjoint filters
-//! add up; of overlapping ones, only the largest is certain.
+//! The API tells how many messages each consumer needs, but not which. The backlogs of consumers with disjoint
+//! filters add up. If filters overlap, only the largest backlog is counted.
 
 use std::cmp::Reverse;
 

@@ -12,9 +12,9 @@ use crate::queries::{self, Api, parse};
 
 /// The API level of nats-server 2.15.
 const LEVEL_OF_2_15: u32 = 5;
-/// The least that a message counts towards `max_bytes`: a subject of one byte, in memory.
+/// The smallest size of a stored message: no payload and a subject of one byte, in a memory stream.
 const MESSAGE_BYTES_MIN: u64 = 17;
-/// A lower age limit that deletes messages this soon is as good as a deletion.
+/// A lower `max_age` needs a confirmation if stored messages expire within this time.
 const SOON: Nanos = Nanos::from_secs(600);
 
 /// The impact of updating the stream to the configuration `new`. Does not check whether the server would accept it.
@@ -27,7 +27,7 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
     let mut impact = Impact::default();
     if stored > 0 {
         add_oldest(api, &stream, &new, &mut impact).await;
-        // Servers differ in when they evict for a limit that refuses or has refused new messages.
+        // With `discard_new_per_subject`, server versions differ in when they remove the excess messages.
         let is_uncertain = old.discard_new_per_subject || new.discard_new_per_subject;
         let count = beyond_subject_limit(api, &stream, &new)
             .await
@@ -153,7 +153,7 @@ async fn add_oldest(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, imp
     }
 }
 
-/// Adds the messages that a lower age limit deletes [`SOON`], beyond those that it deletes at once.
+/// Adds the messages that a lower `max_age` deletes within [`SOON`], if they are more than those deleted at once.
 async fn add_expiring(api: &impl Api, stream: &StreamInfo, new: &StreamConfig, impact: &mut Impact) {
     if lowered(stream.config.max_age.0, new.max_age.0).is_none() || new.sealed || stream.ts.is_zero() {
         return;
@@ -177,7 +177,7 @@ async fn beyond_subject_limit(api: &impl Api, stream: &StreamInfo, new: &StreamC
     let Some(limit) = lowered(old, new.max_msgs_per_subject) else {
         return Count::Exactly(0);
     };
-    // The fewest are deleted if the messages are spread evenly, and the most if one subject has all that it can.
+    // The fewest are deleted if the messages are spread evenly, and the most if all subjects but one have one each.
     let (messages, subjects) = (stream.state.messages, stream.state.num_subjects.max(1));
     let bounds = Count::between(
         messages.saturating_sub(subjects.saturating_mul(limit)),
@@ -269,7 +269,7 @@ pub async fn purge(api: &impl Api, info: &Value, request: &Value) -> Result<Impa
     if request.seq > 0 {
         let before = queries::before_sequence(api, &stream, request.seq).await;
         count = match (count, before) {
-            // The two sets overlap at least where they do not fit side by side.
+            // `a` messages match the filter and `b` precede the sequence, so at least `a + b - stored` do both.
             (Count::Exactly(a), Count::Exactly(b)) => {
                 Count::between(a.saturating_add(b).saturating_sub(stored), a.min(b))
             }

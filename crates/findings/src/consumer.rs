@@ -11,13 +11,13 @@ use crate::{Occurrences, Problem, collect, is_for_mqtt, plural, rules, since};
 const STALLED_AFTER: Nanos = Nanos::from_secs(5);
 /// How long a message that was given up or became a dead letter is reported.
 const FAILURE_REPORTED_FOR: Nanos = Nanos::from_secs(3600);
-/// An ephemeral consumer that removes itself this soon is only waiting for that when its client is gone.
+/// An ephemeral consumer with at most this `inactive_threshold` is about to expire if it has no client, not stalled.
 const SELF_REMOVAL_MAX: Nanos = Nanos::from_secs(600);
 const REDELIVERIES_MAX: u64 = 100;
-/// The same while nothing is acknowledged. Fewer may be single bad messages.
+/// Redelivered messages that are tolerated while no ack arrives. A few may just be poison messages.
 const FRUITLESS_REDELIVERIES_MAX: u64 = 9;
 const BACKLOG_MAX: u64 = 1_000_000;
-/// The reasons of `CONSUMER.EXPLAIN` that blame a client which is present.
+/// The reasons of `CONSUMER.EXPLAIN` that are caused by a connected client.
 const CLIENT_REASONS: [&str; 3] = ["flow_control", "request_refused", "pinned"];
 
 /// What only the consumer's server knows. `CONSUMER.EXPLAIN` adds these fields to the info.
@@ -57,7 +57,7 @@ pub fn is_ephemeral(config: &ConsumerConfig) -> bool {
     config.durable_name.is_empty()
 }
 
-/// Whether the rules could come to another result with the consumer's status and explanation.
+/// Whether the rules need the consumer's `CONSUMER.EXPLAIN` response, beyond its info.
 pub fn needs_explanation(info: &ConsumerInfo) -> bool {
     info.num_pending > 0
         || info.num_ack_pending > 0
@@ -86,7 +86,7 @@ impl Facts<'_> {
             .is_some_and(|explanation| explanation.progress.is_within(self.info.config.ack_wait))
     }
 
-    /// Whether a message has waited for a while, as far as that is known.
+    /// Whether the next message is older than [`STALLED_AFTER`]. Without an explanation, any pending message counts.
     fn has_old_message(&self) -> bool {
         match self.explanation {
             Some(explanation) => explanation.next_age.is_some_and(|age| age >= STALLED_AFTER.0),
@@ -94,7 +94,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether a message waits for a client that ought to be there.
+    /// Whether a message has waited [`STALLED_AFTER`] without any delivery. Paused, short-lived and MQTT consumers are
+    /// exempt, since they normally have no client at times.
     fn is_stalled(&self) -> bool {
         let ConsumerInfo { config, .. } = self.info;
         let removes_itself =

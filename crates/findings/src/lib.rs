@@ -33,7 +33,7 @@ impl Problem {
     }
 }
 
-/// What a finding is about. Names that do not apply are empty.
+/// The server, account, stream or consumer that a finding is about; not a NATS subject. Other names are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Subject {
@@ -53,7 +53,8 @@ pub struct Subject {
     pub is_ephemeral: bool,
 }
 
-/// A problem with its subject, as a server reports it. A later version may name a rule that this one lacks.
+/// A problem and the server, account, stream or consumer that has it, as `/findingz` returns it. `rule` is text, since
+/// a newer server may report a rule that this version does not know.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {

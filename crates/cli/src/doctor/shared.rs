@@ -128,7 +128,7 @@ impl Found {
                 Finding::of_asset(account, &[stream, &consumer.name], cause)
             });
         }
-        // A server knows more about its consumers than it tells the system account.
+        // The servers have run the consumer rules themselves, with state that JSZ does not show.
         if snapshot.reported.is_some() {
             return;
         }
@@ -147,7 +147,7 @@ impl Found {
 
     fn add_reported(&mut self, snapshot: &Snapshot) {
         for findings::Finding { rule, subject, cause } in snapshot.reported.iter().flatten() {
-            // One server's view of the others is no better than that of all which have responded.
+            // These two are decided here from all responses, since a single server may itself be cut off.
             let is_own = |rule: &&Rule| [rules::NO_META_LEADER, rules::SERVER_OFFLINE].contains(rule);
             let problem = Rule::by_id(rule)
                 .filter(|rule| !is_own(rule))

@@ -212,13 +212,13 @@ impl Snapshot {
                 index,
                 (from_value(&response)?, Explanation::deserialize(&response)?),
             );
-            // The info of the same moment.
+            // Replaces the listed info, so that it matches the explanation.
             self.consumers[index].1 = from_value(&response)?;
         }
         Ok(())
     }
 
-    /// Takes the servers' own findings from their `responses`. They cover all that otherwise takes a user of the account.
+    /// Stores the findings of the FINDINGZ `responses`. Without them, some checks would need a user of each account.
     fn add_reported(&mut self, responses: &[Value]) {
         if responses.len() < self.varz.len().max(1) {
             let gap = Gap::Missing("a user of the account is required".into());
@@ -370,7 +370,7 @@ impl Snapshot {
         self.varz = request("VARZ", json!({})).await?;
         self.healthz = request("HEALTHZ", json!({})).await?;
         self.jsz = request("JSZ", details).await?;
-        // nats-server would leave the request unanswered.
+        // nats-server does not answer FINDINGZ, so it is sent only if all servers are Natterjack.
         let has_findings = !self.varz.is_empty()
             && self
                 .varz

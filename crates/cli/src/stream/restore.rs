@@ -128,8 +128,8 @@ impl Backup {
     }
 }
 
-/// Whether no server knows the restore on `subject` any more. Natterjack listens there until the end, and ignores more
-/// chunks. With nats-server, that cannot be told.
+/// Whether the restore's chunk `subject` has lost its subscriber. Natterjack stays subscribed until the restore ends,
+/// and ignores further chunks. Always false for nats-server, which is not probed.
 async fn is_forgotten(session: &Session, subject: &str) -> anyhow::Result<bool> {
     if is_nats_server(session).await? {
         return Ok(false);

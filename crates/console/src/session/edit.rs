@@ -156,7 +156,7 @@ pub(super) async fn preview_reset(
     Ok(impact.map_err(broken)?.to_json())
 }
 
-/// Sends the configuration. `action` is `create` or `update`.
+/// Creates or updates the stream or consumer with the entered configuration. `action` is `create` or `update`.
 async fn apply(
     connection: &mut Connection<impl Socket>,
     request: &Request,

@@ -13,7 +13,7 @@ use crate::Failure;
 pub(super) const MESSAGES_MAX: usize = 20;
 /// Most bytes shown of a payload, unless it is wanted whole.
 pub(super) const PREVIEW_BYTES: usize = 6 * 1024;
-/// Gets after which a request returns what it has.
+/// Maximum number of message gets per console request.
 const GETS_MAX: usize = 1000;
 /// Bytes read after which a request returns what it has.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -108,7 +108,7 @@ impl<'a, S: Socket> Reader<'a, S> {
         }
     }
 
-    /// Whether the request may read on.
+    /// Whether the limits on gets and bytes allow another get.
     pub(super) const fn has_budget(&self) -> bool {
         self.gets < GETS_MAX && self.bytes < READ_BYTES_MAX
     }

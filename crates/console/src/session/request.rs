@@ -23,7 +23,7 @@ pub enum Operation {
     Follow,
     Consumer,
     DeadLetters,
-    /// The whole configuration of the stream, or of the consumer if one is named. So for the next three.
+    /// The whole configuration of the stream, or of the consumer if one is named. The next three choose their target in the same way.
     Config,
     /// What a new configuration would change and delete.
     Preview,

@@ -130,7 +130,7 @@ function details(latest, consumer) {
       letters = deadLetterList(stream, consumer, { isBlocking, report, ondone: reload });
       below.append(letters.element);
     }
-    // Reading them can take many requests, so only a change repeats it, and only the user interrupts it.
+    // Listing the dead letters can take many requests, so it is repeated only after a change, and only the user stops it.
     const state = JSON.stringify([info.dead_letters?.stored, info.dead_letters?.redriven, info.ordering?.blocked]);
     if (state === lettersState || (lettersState && letters?.isBusy())) return;
     letters?.reload();

@@ -14,7 +14,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug)]
 struct Loss {
-    /// Tells the stream from a later one of the same name, such as its restored backup.
+    /// Distinguishes the stream from a later one of the same name, such as its restored backup.
     created: GoTime,
     at: Instant,
     reason: String,

@@ -99,7 +99,7 @@ impl StreamGroup {
         self.stream.upstreams.swap(n, last);
     }
 
-    /// The time of the last message from a backup: only those are older than the stream.
+    /// The timestamp of the last restored message. Only restored messages are older than the stream's creation time.
     fn last_restored_ts_ns(&self) -> Option<i64> {
         let store = &self.stream.store;
         let first_own = store.seq_at_time(self.stream.created.0);

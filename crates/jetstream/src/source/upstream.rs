@@ -97,7 +97,7 @@ pub(crate) struct Upstream {
     last_stored: u64,
     /// Durable origin sequence after which copying resumed.
     pub(crate) resumed: u64,
-    /// The position in the origin before it was last replaced.
+    /// The last sequence copied before the origin's identity changed, as by a restore; 0 if it has not changed.
     pub(crate) replaced_at: u64,
     lag: u64,
     last_seen_ns: Option<u64>,

@@ -182,7 +182,7 @@ async fn examine_stream(
         ..owner.clone()
     };
     if let Some(cause) = stream.offline_cause() {
-        // Without a cluster, the availability has said so.
+        // On a standalone server, `add_availability` has already reported it.
         let problem = node.map(|_| rules::STREAM_UNAVAILABLE.because(format!("offline: {cause}")));
         return problem.into_iter().map(|problem| problem.of(&subject)).collect();
     }

@@ -204,7 +204,8 @@ impl Deferrals {
     ) {
         let name = stream.name.as_bytes();
         if state.changes.contains_key(name) {
-            // The new leader has crashed before its own change was over. A task routes, since the state is locked here.
+            // The new leader crashed before the previous leader change had ended. Its pulls are recovered in a task,
+            // because routing takes the lock that the caller holds.
             if !lost_pulls.is_empty() {
                 tokio::spawn(async move { recent_pulls::recover(&mut dispatcher, &lost_pulls) });
             }

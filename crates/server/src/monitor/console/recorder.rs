@@ -38,7 +38,7 @@ impl Counters {
 
 #[derive(Debug)]
 struct Seen {
-    /// Keeps the address, which is the key of this entry, from being used again.
+    /// Keeps the stream's allocation, so that no other stream gets its address, which is this entry's key.
     _stream: Weak<Stream>,
     counters: Counters,
     pending: u64,
@@ -47,7 +47,8 @@ struct Seen {
 /// The state of the last sample, by the address of each replica.
 type Replicas = HashMap<usize, Seen>;
 
-/// Returns the streams that were not idle since `seen`, and updates it.
+/// Returns a sample of each stream with activity or a backlog. `seen` has the counters of the previous call, and gets
+/// the current ones.
 async fn sample_streams(server: &Server, seen: &mut Replicas) -> Vec<StreamSample> {
     let (mut before, mut samples) = (std::mem::take(seen), Vec::new());
     let deadline = Instant::now() + STREAMS_TIMEOUT;
@@ -68,7 +69,7 @@ async fn sample_streams(server: &Server, seen: &mut Replicas) -> Vec<StreamSampl
             {
                 pending = all.iter().map(|stats| stats.pending).fold(0, u64::saturating_add);
             }
-            // A replica that is new here may have come with its messages.
+            // A new replica starts with a rate of zero, since its messages may be from a snapshot.
             let last = last.map_or(counters, |last| last.counters);
             let stored = counters.last_seq.saturating_sub(last.last_seq) * u64::from(stream.is_leader());
             let delivered = counters.deliveries.saturating_sub(last.deliveries);

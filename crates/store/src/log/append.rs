@@ -138,9 +138,10 @@ impl StreamLog {
         }
     }
 
-    /// Returns `last` if it is a live message of `subject`; otherwise scans for the subject's oldest message.
+    /// Returns `last` if it is an earlier, live message of `subject`; otherwise scans for the subject's oldest message.
     fn check_or_scan_oldest(&self, subject: &[u8], last: Seq) -> Option<Seq> {
-        if self.may_have_subject(last, subject) {
+        // After a truncation, `last` can be a stale sequence that the newest message has reused.
+        if last < self.last() && self.may_have_subject(last, subject) {
             Some(last)
         } else {
             self.scan_oldest(subject)

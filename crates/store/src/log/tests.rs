@@ -985,3 +985,15 @@ fn many_wildcard_filters_cost_one_pass_over_the_subjects() {
     });
     assert!((1_000..100_000).contains(&steps), "{steps}");
 }
+
+#[test]
+fn a_message_that_reuses_a_truncated_sequence_is_not_evicted() {
+    let steps = vec![
+        Step::Append(vec![(2, 0), (0, 0), (0, 0), (2, 0), (0, 0)]),
+        Step::Truncate(4),
+        Step::Limits(None, None, Some(1)),
+        Step::Append(vec![(3, 0), (0, 0), (2, 0)]),
+        Step::Restart,
+    ];
+    run(Storage::File, TINY_BUDGET, steps);
+}

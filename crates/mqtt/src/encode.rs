@@ -98,7 +98,7 @@ pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], options: Delivery, len: usi
 }
 
 /// Appends `len` as a variable-length integer, seven bits per byte.
-fn put_length(out: &mut Vec<u8>, mut len: usize) {
+pub(crate) fn put_length(out: &mut Vec<u8>, mut len: usize) {
     loop {
         let low = u8::try_from(len & 0x7f).unwrap_or(0);
         len >>= 7;

@@ -175,6 +175,12 @@ pub enum PacketError {
     /// A subscription requests a QoS above 2.
     #[error("subscribe QoS value must be 0, 1 or 2, got {0}")]
     SubscribeQoS(u8),
+    /// An MQTT 5 packet is malformed.
+    #[error("malformed packet: {0}")]
+    Malformed(&'static str),
+    /// An MQTT 5 packet has a value that the protocol forbids.
+    #[error("protocol error: {0}")]
+    Violation(&'static str),
 }
 
 impl PacketError {

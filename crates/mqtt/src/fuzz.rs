@@ -1,21 +1,39 @@
 //! Entry point for fuzzers: no input may panic, and the result must not depend on how the input is split into reads.
 
-use crate::{Packet, Parser, Step, topic};
+use crate::message::{Message, property_lines};
+use crate::v5::encode::{Encoder, Outgoing};
+use crate::v5::{Decoder, Properties, Version};
+use crate::{Packet, Step, topic};
 
-/// Parses `input` in one piece, then again one byte at a time, and compares the results.
+const MAX_PAYLOAD: usize = 1 << 20;
+
+/// Parses `input` as the packets of each version, and takes it as the headers of a NATS message.
 ///
 /// # Panics
-/// If the results differ.
+/// If the result depends on the reads, or a topic or property changes on its way through NATS.
 pub fn fuzz_one(input: &[u8]) {
-    let parser = Parser { max_payload: 1 << 20 };
+    for version in [None, Some(Version::V5)] {
+        compare_chunking(input, version);
+    }
+    check_properties(&Properties::from_headers(&[b"NATS/1.0\r\n", input].concat()));
+}
+
+/// Parses `input` in one piece, then again one byte at a time, and compares the results.
+fn compare_chunking(input: &[u8], version: Option<Version>) {
+    let new_decoder = || Decoder {
+        version,
+        ..Decoder::default()
+    };
+    let mut decoder = new_decoder();
     let mut at_once = Vec::new();
     let mut rest = input;
     let error_at_once = loop {
-        match parser.parse(rest) {
+        match decoder.decode(rest, MAX_PAYLOAD) {
             Ok(Step::Packet { packet, len }) => {
                 assert!(len > 1 && len <= rest.len(), "consumed {len} of {}", rest.len());
                 check(&packet);
-                at_once.push(format!("{packet:?}"));
+                check_properties(&decoder.extras.properties);
+                at_once.push(format!("{packet:?} {:?}", decoder.extras));
                 rest = &rest[len..];
             }
             Ok(Step::Incomplete { needed }) => {
@@ -29,16 +47,17 @@ pub fn fuzz_one(input: &[u8]) {
         }
     };
     let mut bytewise = Vec::new();
+    decoder = new_decoder();
     let mut start = 0;
     let mut error_bytewise = None;
     for end in 1..=input.len() {
-        while let Some(outcome) = match parser.parse(&input[start..end]) {
+        while let Some(outcome) = match decoder.decode(&input[start..end], MAX_PAYLOAD) {
             Ok(Step::Incomplete { .. }) => None,
             outcome => Some(outcome),
         } {
             match outcome {
                 Ok(Step::Packet { packet, len }) => {
-                    bytewise.push(format!("{packet:?}"));
+                    bytewise.push(format!("{packet:?} {:?}", decoder.extras));
                     start += len;
                 }
                 Ok(Step::Incomplete { .. }) => {}
@@ -52,10 +71,15 @@ pub fn fuzz_one(input: &[u8]) {
             break;
         }
     }
-    assert_eq!(
-        (at_once, error_at_once),
-        (bytewise, error_bytewise),
-        "chunking changed the outcome"
+    // The version of an oversized CONNECT, and with it the limit, may be unknown when its length has arrived.
+    let is_cut_short = [&error_at_once, &error_bytewise]
+        .iter()
+        .all(|error| error.is_some())
+        && version.is_none();
+    assert_eq!(at_once, bytewise, "chunking changed the packets");
+    assert!(
+        is_cut_short || error_at_once == error_bytewise,
+        "chunking changed the error"
     );
 }
 
@@ -70,4 +94,53 @@ fn check(packet: &Packet<'_>) {
             "a topic changed in the round trip"
         );
     }
+}
+
+/// Checks that the properties of a message reach an MQTT 5 subscriber unchanged, and that no stream would act on them.
+pub(crate) fn check_properties(properties: &Properties) {
+    let lines = properties.to_header_lines();
+    let mut headers = Vec::new();
+    Message {
+        properties: &lines,
+        ..Message::default()
+    }
+    .write_live_headers(&mut headers);
+    assert_eq!(
+        property_lines(&headers),
+        lines,
+        "a property became a reserved header"
+    );
+    let encoder = Encoder {
+        version: Version::V5,
+        ..Encoder::default()
+    };
+    let outgoing = Outgoing {
+        subject: b"a",
+        headers: &headers,
+        ..Outgoing::default()
+    };
+    let packet = encoder.publish_head(&outgoing, 0).unwrap_or_default();
+    let mut decoder = Decoder {
+        version: Some(Version::V5),
+        ..Decoder::default()
+    };
+    assert!(
+        matches!(decoder.decode(&packet, usize::MAX), Ok(Step::Packet { .. })),
+        "an invalid PUBLISH was encoded"
+    );
+    let mut user = properties.user.clone();
+    user.retain(|(name, _)| !name.to_ascii_lowercase().starts_with("natterjack-sender"));
+    let expected = Properties {
+        is_utf8: properties.is_utf8,
+        message_expiry_s: properties.message_expiry_s,
+        content_type: properties.content_type.clone(),
+        response_topic: properties.response_topic.clone(),
+        correlation: properties.correlation.clone(),
+        user,
+        ..Properties::default()
+    };
+    assert_eq!(
+        decoder.extras.properties, expected,
+        "a property changed in the round trip"
+    );
 }

@@ -15,9 +15,18 @@ pub mod error;
 pub mod flight;
 #[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "internal to the server")]
+pub mod message;
 pub mod packet;
 pub mod record;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "internal to the server")]
+pub mod sparkplug;
 pub mod topic;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "internal to the server")]
+pub mod v5;
 
 pub use error::PacketError;
 pub use packet::{Connect, Filter, Packet, Parser, Publish, Refused, Step, Will};

@@ -55,6 +55,13 @@ pub const RETAINED_ORIGIN: &str = "Nmqtt-ROrigin";
 /// Header: user who published a retained message.
 pub const RETAINED_SOURCE: &str = "Nmqtt-RSource";
 
+/// Whether the client id `id` can be a token of a subject.
+#[doc(hidden)]
+#[must_use]
+pub fn is_token(id: &str) -> bool {
+    !id.contains([' ', '\t', '\r', '\n', '\x0c', '.', '*', '>'])
+}
+
 /// Encodes a header block as nats-server does, without a space after the colon.
 #[must_use]
 pub fn headers(fields: &[(&str, &[u8])]) -> Vec<u8> {

@@ -1,12 +1,12 @@
 //! Converts between MQTT topics and NATS subjects. Levels become tokens; an empty level becomes the token `/`, and a
-//! `.` within a level becomes `//`.
+//! `.` within a level becomes `//`. White space and DEL become `/` and two hex digits.
 
 use crate::error::Quoted;
 
 /// Why a topic cannot be converted to a subject.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// Whitespace or a control character that is invalid in subjects.
+    /// No longer returned, since every character has a form in subjects.
     #[error("character not supported for MQTT topics")]
     Character,
     /// A wildcard in the topic of a published message.
@@ -17,23 +17,33 @@ pub enum TopicError {
 /// Converts the topic of a published message to a subject.
 ///
 /// # Errors
-/// If the topic has wildcards, or characters that are invalid in subjects.
+/// If the topic has wildcards.
 pub fn to_subject(topic: &str) -> Result<Vec<u8>, TopicError> {
     if topic.contains(['+', '#']) {
         return Err(TopicError::Wildcard(Quoted::new(topic.as_bytes())));
     }
-    convert(topic)
+    Ok(convert(topic))
 }
 
 /// Converts a topic filter to a subject. The caller must still check that the subject is valid.
 ///
 /// # Errors
-/// If the filter has characters that are invalid in subjects.
+/// None: every filter converts.
 pub fn filter_to_subject(filter: &str) -> Result<Vec<u8>, TopicError> {
-    convert(filter)
+    Ok(convert(filter))
 }
 
-fn convert(topic: &str) -> Result<Vec<u8>, TopicError> {
+/// The characters that subjects cannot have, each with the digits that follow `/` in its place.
+const ESCAPES: [(u8, [u8; 2]); 6] = [
+    (b' ', *b"20"),
+    (b'\t', *b"09"),
+    (b'\n', *b"0a"),
+    (0x0c, *b"0c"),
+    (b'\r', *b"0d"),
+    (0x7f, *b"7f"),
+];
+
+fn convert(topic: &str) -> Vec<u8> {
     let mut subject = Vec::with_capacity(topic.len() + 2);
     for (n, level) in topic.as_bytes().split(|b| *b == b'/').enumerate() {
         if n > 0 {
@@ -44,7 +54,10 @@ fn convert(topic: &str) -> Result<Vec<u8>, TopicError> {
         }
         for byte in level {
             match byte {
-                b' ' | b'\t' | b'\r' | b'\n' | 0x0c | 0x7f => return Err(TopicError::Character),
+                ..=b' ' | 0x7f if let Some((_, digits)) = ESCAPES.iter().find(|(raw, _)| raw == byte) => {
+                    subject.push(b'/');
+                    subject.extend_from_slice(digits);
+                }
                 b'.' => subject.extend_from_slice(b"//"),
                 b'+' => subject.push(b'*'),
                 b'#' => subject.push(b'>'),
@@ -52,25 +65,48 @@ fn convert(topic: &str) -> Result<Vec<u8>, TopicError> {
             }
         }
     }
-    Ok(subject)
+    subject
 }
 
 /// Converts `subject` to a topic, which is appended to `topic`.
 pub fn from_subject(subject: &[u8], topic: &mut Vec<u8>) {
+    if !subject.contains(&b'/') {
+        return topic.extend(
+            subject
+                .iter()
+                .map(|byte| if *byte == b'.' { b'/' } else { *byte }),
+        );
+    }
     let mut rest = subject;
     loop {
         let (byte, len) = match rest {
             [] => return,
             [b'/', b'/', ..] => (Some(b'.'), 2),
             [b'/', b'.', ..] => (Some(b'/'), 2),
+            [b'/', high, low, ..]
+                if let Some((raw, _)) = ESCAPES.iter().find(|(_, digits)| *digits == [*high, *low]) =>
+            {
+                (Some(*raw), 3)
+            }
             // An empty last level, or a subject that was not converted from a topic.
             [b'/', ..] => (None, 1),
             [b'.', ..] => (Some(b'/'), 1),
             [other, ..] => (Some(*other), 1),
         };
-        topic.extend(byte);
+        if let Some(byte) = byte {
+            topic.push(byte);
+        }
         rest = &rest[len..];
     }
+}
+
+/// The topic of `subject`, if MQTT can carry it.
+pub(crate) fn name_of(subject: &[u8]) -> Option<String> {
+    let mut topic = Vec::new();
+    from_subject(subject, &mut topic);
+    String::from_utf8(topic)
+        .ok()
+        .filter(|topic| u16::try_from(topic.len()).is_ok() && !topic.contains('\0'))
 }
 
 /// For a filter that ends in `/#`, returns the subject of the parent level, which such a filter matches too.
@@ -139,10 +175,21 @@ mod tests {
     }
 
     #[test]
-    fn some_topics_are_refused() {
-        for topic in ["a b", "a\tb", "a\rb", "a\nb", "a\x0cb", "a\x7fb"] {
-            assert_eq!(to_subject(topic), Err(TopicError::Character), "{topic:?}");
+    fn white_space_is_escaped() {
+        for (topic, subject) in [
+            ("Living room/t", "Living/20room.t"),
+            (" /\t\r\n", "/20./09/0d/0a"),
+            ("a.20", "a//20"),
+            ("/20", "/.20"),
+            (". ", "///20"),
+        ] {
+            assert_eq!(to_subject(topic).unwrap(), subject.as_bytes(), "{topic:?}");
+            assert_eq!(to_topic(subject.as_bytes()), topic.as_bytes(), "{subject}");
         }
+    }
+
+    #[test]
+    fn wildcards_are_refused_in_topics() {
         for topic in ["#", "a/+", "a+b"] {
             assert!(
                 matches!(to_subject(topic), Err(TopicError::Wildcard(_))),
@@ -159,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_topic_round_trips(topic in "[a-c./$é]{1,12}") {
+        fn every_topic_round_trips(topic in "[a-c02./$é \t\n\x7f]{1,12}") {
             let subject = to_subject(&topic).unwrap();
             prop_assert!(natterjack_subject::is_valid_literal(&subject));
             prop_assert_eq!(to_topic(&subject), topic.into_bytes());

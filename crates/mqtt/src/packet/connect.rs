@@ -2,6 +2,7 @@
 
 use super::fields::{Fields, check_string};
 use crate::error::{PacketError, Quoted};
+use crate::v5::{Extras, Place, Properties, Version};
 use crate::{QoS, topic};
 
 const CLEAN: u8 = 0x02;
@@ -57,33 +58,64 @@ impl From<PacketError> for Refused<'_> {
     }
 }
 
-/// Parses the body of a CONNECT.
-pub(super) fn parse(body: &[u8]) -> Result<Connect<'_>, Refused<'_>> {
-    let mut id: &[u8] = b"";
-    read(&mut Fields(body), &mut id).map_err(|error| Refused { error, id: Some(id) })
+/// The version that the CONNECT at the start of `bytes` asks for, once enough of it has arrived.
+pub(super) fn version(bytes: &[u8]) -> Option<Version> {
+    let mut fields = Fields(bytes.strip_prefix(&[0x10])?);
+    fields.variable("length").ok()?;
+    let is_v5 = fields.0.get(..7)? == b"\0\x04MQTT\x05";
+    Some(if is_v5 { Version::V5 } else { Version::V3 })
 }
 
-fn read<'a>(fields: &mut Fields<'a>, id: &mut &'a [u8]) -> Result<Connect<'a>, PacketError> {
+/// Parses the body of a CONNECT.
+pub(super) fn parse<'a>(body: &'a [u8], extras: Option<&mut Extras>) -> Result<Connect<'a>, Refused<'a>> {
+    let mut id: &[u8] = b"";
+    read(&mut Fields(body), &mut id, extras).map_err(|error| Refused { error, id: Some(id) })
+}
+
+fn read<'a>(
+    fields: &mut Fields<'a>,
+    id: &mut &'a [u8],
+    mut extras: Option<&mut Extras>,
+) -> Result<Connect<'a>, PacketError> {
+    let is_v5 = extras.is_some();
     match fields.bytes("protocol name")? {
         b"MQTT" => {}
         b"MQIsdp" => return Err(PacketError::OldProtocol(Quoted::new(b"MQIsdp"))),
         other => return Err(PacketError::Protocol(Quoted::new(other))),
     }
     let version = fields.byte("protocol level")?;
-    if version != 4 {
+    if version != 4 + u8::from(is_v5) {
         return Err(PacketError::Version(version));
     }
     let flags = fields.byte("flags")?;
     check_flags(flags)?;
+    if flags & PASSWORD != 0 && flags & USER == 0 && !is_v5 {
+        return Err(PacketError::PasswordOnly);
+    }
     let keep_alive_s = fields.number("keep alive")?;
+    if let Some(extras) = &mut extras {
+        extras.properties = Properties::parse(fields, Place::Connect)?;
+    }
     *id = fields.bytes("client ID")?;
     let clean = flags & CLEAN != 0;
-    let name = check_id(id, clean)?;
+    if id.is_empty() && !clean && !is_v5 {
+        return Err(PacketError::EmptyId);
+    }
+    let name = check_string(id, "client ID")?;
+    if let Some(extras) = extras.filter(|_| flags & WILL != 0) {
+        extras.will = Some(Box::new(Properties::parse(fields, Place::Will)?));
+    }
     let will = (flags & WILL != 0).then(|| will(flags, fields)).transpose()?;
-    let user = (flags & USER != 0).then(|| user(fields)).transpose()?;
+    let user = (flags & USER != 0)
+        .then(|| user(fields, is_v5))
+        .transpose()?
+        .flatten();
     let password = (flags & PASSWORD != 0)
         .then(|| fields.bytes("password"))
         .transpose()?;
+    if is_v5 {
+        fields.finish()?;
+    }
     Ok(Connect {
         id: name,
         clean,
@@ -108,22 +140,19 @@ fn check_flags(flags: u8) -> Result<(), PacketError> {
     } else if flags & WILL_RETAIN != 0 {
         return Err(PacketError::NoWillRetain);
     }
-    if flags & PASSWORD != 0 && flags & USER == 0 {
-        return Err(PacketError::PasswordOnly);
-    }
+
     Ok(())
 }
 
-/// Validates a client id, which must be usable as a token in the subjects that store the session.
-fn check_id(id: &[u8], clean: bool) -> Result<&str, PacketError> {
-    if id.is_empty() {
-        return if clean { Ok("") } else { Err(PacketError::EmptyId) };
+/// Checks that a client id is a valid token of a subject, as nats-server does.
+pub(super) fn check_id_is_token(id: &str) -> Result<(), Refused<'_>> {
+    if crate::record::is_token(id) {
+        return Ok(());
     }
-    let name = check_string(id, "client ID")?;
-    if name.contains([' ', '\t', '\r', '\n', '\x0c', '.', '*', '>']) {
-        return Err(PacketError::IdCharacter(Quoted::new(id)));
-    }
-    Ok(name)
+    Err(Refused {
+        error: PacketError::IdCharacter(Quoted::new(id.as_bytes())),
+        id: Some(id.as_bytes()),
+    })
 }
 
 fn will<'a>(flags: u8, fields: &mut Fields<'a>) -> Result<Will<'a>, PacketError> {
@@ -140,10 +169,11 @@ fn will<'a>(flags: u8, fields: &mut Fields<'a>) -> Result<Will<'a>, PacketError>
     })
 }
 
-fn user<'a>(fields: &mut Fields<'a>) -> Result<&'a str, PacketError> {
-    let bytes = fields.bytes("user name")?;
-    if bytes.is_empty() {
-        return Err(PacketError::EmptyUser);
+/// Reads the user name. In MQTT 5, an empty one counts as none.
+fn user<'a>(fields: &mut Fields<'a>, is_v5: bool) -> Result<Option<&'a str>, PacketError> {
+    match fields.string("user name")? {
+        "" if is_v5 => Ok(None),
+        "" => Err(PacketError::EmptyUser),
+        name => Ok(Some(name)),
     }
-    check_string(bytes, "user name")
 }

@@ -4,7 +4,7 @@ use crate::error::{Missing, PacketError, Quoted};
 
 /// The unread rest of a packet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
     fn take(&mut self, len: usize, missing: Missing) -> Result<&'a [u8], PacketError> {
@@ -16,15 +16,38 @@ impl<'a> Fields<'a> {
         Ok(taken)
     }
 
-    pub(super) fn byte(&mut self, field: &'static str) -> Result<u8, PacketError> {
+    pub(crate) fn byte(&mut self, field: &'static str) -> Result<u8, PacketError> {
         let is_byte = true;
         self.take(1, Missing { field, is_byte }).map(|taken| taken[0])
     }
 
-    pub(super) fn number(&mut self, field: &'static str) -> Result<u16, PacketError> {
+    pub(crate) fn number(&mut self, field: &'static str) -> Result<u16, PacketError> {
         let is_byte = false;
         let taken = self.take(2, Missing { field, is_byte })?;
         Ok(u16::from_be_bytes([taken[0], taken[1]]))
+    }
+
+    pub(crate) fn long(&mut self, field: &'static str) -> Result<u32, PacketError> {
+        Ok(u32::from(self.number(field)?) << 16 | u32::from(self.number(field)?))
+    }
+
+    /// Reads a variable-length integer.
+    pub(crate) fn variable(&mut self, field: &'static str) -> Result<u32, PacketError> {
+        let mut value = 0;
+        for shift in [0, 7, 14, 21] {
+            let byte = self.byte(field)?;
+            value |= u32::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return Ok(value);
+            }
+        }
+        Err(PacketError::Length)
+    }
+
+    /// Reads a variable-length integer, and returns that many bytes.
+    pub(crate) fn section(&mut self, field: &'static str) -> Result<Self, PacketError> {
+        let (len, is_byte) = (self.variable(field)?, false);
+        self.take(len as usize, Missing { field, is_byte }).map(Self)
     }
 
     /// Reads a packet identifier, which must not be 0.
@@ -35,13 +58,22 @@ impl<'a> Fields<'a> {
         }
     }
 
-    pub(super) fn bytes(&mut self, field: &'static str) -> Result<&'a [u8], PacketError> {
+    pub(crate) fn bytes(&mut self, field: &'static str) -> Result<&'a [u8], PacketError> {
         let len = self.number(field)?;
         let is_byte = false;
         self.take(usize::from(len), Missing { field, is_byte })
     }
 
-    pub(super) fn string(&mut self, field: &'static str) -> Result<&'a str, PacketError> {
+    /// Checks that nothing follows the last field.
+    pub(super) const fn finish(self) -> Result<(), PacketError> {
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(PacketError::Malformed("bytes after the last field"))
+        }
+    }
+
+    pub(crate) fn string(&mut self, field: &'static str) -> Result<&'a str, PacketError> {
         check_string(self.bytes(field)?, field)
     }
 }

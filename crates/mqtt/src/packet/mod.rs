@@ -1,7 +1,7 @@
 //! Parses the packets of clients in place. The body of a packet is parsed only once it is complete.
 
 mod connect;
-mod fields;
+pub(crate) mod fields;
 #[cfg(test)]
 mod tests;
 
@@ -9,6 +9,7 @@ pub use connect::{Connect, Refused, Will};
 
 use crate::encode::REMAINING_MAX;
 use crate::error::PacketError;
+use crate::v5::{Decoder, Extras, FilterOptions, Place, Properties, RetainHandling, Version, split_shared};
 use crate::{QoS, topic};
 use fields::Fields;
 
@@ -103,7 +104,7 @@ pub enum Step<'a> {
     },
 }
 
-/// Parses packets.
+/// Parses the packets of MQTT 3.1.1.
 #[derive(Debug, Clone, Copy)]
 pub struct Parser {
     /// Largest payload accepted, in bytes.
@@ -116,28 +117,58 @@ impl Parser {
     /// # Errors
     /// If the packet is malformed or too large.
     pub fn parse<'a>(&self, bytes: &'a [u8]) -> Result<Step<'a>, Refused<'a>> {
-        let Some(first) = bytes.first() else {
-            return Ok(Step::Incomplete { needed: None });
-        };
-        let Some((len, start)) = remaining_length(&bytes[1..])? else {
-            return Ok(Step::Incomplete { needed: None });
-        };
-        if len > self.max_payload.saturating_add(OVERHEAD_MAX) {
-            let max = self.max_payload;
-            return Err(PacketError::TooLarge { size: len, max }.into());
+        let step = parse(bytes, self.max_payload, None)?;
+        if let Step::Packet {
+            packet: Packet::Connect(connect),
+            ..
+        } = &step
+        {
+            connect::check_id_is_token(connect.id)?;
         }
-        let packet_len = 1 + start + len;
-        check_fixed_header(*first, len)?;
-        let Some(body) = bytes.get(1 + start..packet_len) else {
-            let needed = Some(packet_len);
-            return Ok(Step::Incomplete { needed });
-        };
-        let packet = parse_body(*first, body)?;
-        Ok(Step::Packet {
-            packet,
-            len: packet_len,
-        })
+        Ok(step)
     }
+}
+
+impl Decoder {
+    /// Parses the packet at the start of `bytes`. In MQTT 5, `max_payload` limits the whole packet.
+    ///
+    /// # Errors
+    /// If the packet is malformed or too large.
+    pub fn decode<'a>(&mut self, bytes: &'a [u8], max_payload: usize) -> Result<Step<'a>, Refused<'a>> {
+        if self.version.is_none() {
+            self.version = connect::version(bytes);
+        }
+        if self.version() == Version::V3 {
+            return parse(bytes, max_payload, None);
+        }
+        self.extras = Extras::default();
+        parse(bytes, max_payload, Some(&mut self.extras))
+    }
+}
+
+/// Parses a packet of MQTT 5 if `extras` is given, else of 3.1.1.
+#[inline]
+fn parse<'a>(bytes: &'a [u8], max: usize, extras: Option<&mut Extras>) -> Result<Step<'a>, Refused<'a>> {
+    let Some(first) = bytes.first() else {
+        return Ok(Step::Incomplete { needed: None });
+    };
+    let Some((len, start)) = remaining_length(&bytes[1..])? else {
+        return Ok(Step::Incomplete { needed: None });
+    };
+    let packet_len = 1 + start + len;
+    if len > max.saturating_add(OVERHEAD_MAX) || (extras.is_some() && packet_len > max) {
+        return Err(PacketError::TooLarge { size: len, max }.into());
+    }
+    check_fixed_header(*first, len, extras.is_some())?;
+    let Some(body) = bytes.get(1 + start..packet_len) else {
+        let needed = Some(packet_len);
+        return Ok(Step::Incomplete { needed });
+    };
+    let packet = parse_body(*first, body, extras)?;
+    Ok(Step::Packet {
+        packet,
+        len: packet_len,
+    })
 }
 
 /// Decodes the Remaining Length field. Returns its value and its own size in bytes.
@@ -157,7 +188,7 @@ fn remaining_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError>
 }
 
 /// Validates the flags and the Remaining Length against the packet type.
-fn check_fixed_header(first: u8, len: usize) -> Result<(), PacketError> {
+fn check_fixed_header(first: u8, len: usize, is_v5: bool) -> Result<(), PacketError> {
     let (kind, flags) = (first & 0xf0, first & 0x0f);
     let expected = match kind {
         0x30 => return Ok(()),
@@ -169,6 +200,7 @@ fn check_fixed_header(first: u8, len: usize) -> Result<(), PacketError> {
         return Err(PacketError::Flags { flags, kind });
     }
     let fixed = match kind {
+        0x40 | 0x50 | 0x60 | 0x70 | 0xe0 if is_v5 => return Ok(()),
         0x40 | 0x50 | 0x60 | 0x70 => 2,
         0xc0 | 0xe0 => 0,
         _ => return Ok(()),
@@ -179,35 +211,58 @@ fn check_fixed_header(first: u8, len: usize) -> Result<(), PacketError> {
     Ok(())
 }
 
-fn parse_body(first: u8, body: &[u8]) -> Result<Packet<'_>, Refused<'_>> {
+fn parse_body<'a>(first: u8, body: &'a [u8], extras: Option<&mut Extras>) -> Result<Packet<'a>, Refused<'a>> {
     let mut fields = Fields(body);
-    Ok(match first & 0xf0 {
-        0x10 => Packet::Connect(Box::new(connect::parse(body)?)),
-        0x30 => Packet::Publish(publish(first, &mut fields)?),
-        0x40 => Packet::PubAck(fields.packet_id()?),
-        0x50 => Packet::PubRec(fields.packet_id()?),
-        0x60 => Packet::PubRel(fields.packet_id()?),
-        0x70 => Packet::PubComp(fields.packet_id()?),
-        0x80 => subscribe(&mut fields)?,
-        0xa0 => unsubscribe(&mut fields)?,
-        0xc0 => Packet::Ping,
-        _ => Packet::Disconnect,
-    })
+    let (packet, place) = match first & 0xf0 {
+        0x10 => return Ok(Packet::Connect(Box::new(connect::parse(body, extras)?))),
+        0x30 => return Ok(Packet::Publish(publish(first, &mut fields, extras)?)),
+        0x80 => return Ok(subscribe(&mut fields, extras)?),
+        0xa0 => return Ok(unsubscribe(&mut fields, extras.is_some())?),
+        0xc0 => return Ok(Packet::Ping),
+        0x40 => (Packet::PubAck(fields.packet_id()?), Place::Ack),
+        0x50 => (Packet::PubRec(fields.packet_id()?), Place::Ack),
+        0x60 => (Packet::PubRel(fields.packet_id()?), Place::Ack),
+        0x70 => (Packet::PubComp(fields.packet_id()?), Place::Ack),
+        _ => (Packet::Disconnect, Place::Disconnect),
+    };
+    // The reason code and the properties are both optional.
+    if let Some(extras) = extras.filter(|_| !fields.0.is_empty()) {
+        extras.reason = fields.byte("reason code")?;
+        if !fields.0.is_empty() {
+            extras.properties = Properties::parse(&mut fields, place)?;
+        }
+        fields.finish()?;
+    }
+    Ok(packet)
 }
 
-fn publish<'a>(first: u8, fields: &mut Fields<'a>) -> Result<Publish<'a>, PacketError> {
+fn publish<'a>(
+    first: u8,
+    fields: &mut Fields<'a>,
+    extras: Option<&mut Extras>,
+) -> Result<Publish<'a>, PacketError> {
     let level = first >> 1 & 3;
     let qos = QoS::from_number(level).ok_or(PacketError::QoS(level))?;
     let topic = fields.string("topic")?;
-    if topic.is_empty() {
-        return Err(PacketError::EmptyTopic);
-    }
-    let subject = topic::to_subject(topic)?;
+    let subject = match topic {
+        "" if extras.is_none() => return Err(PacketError::EmptyTopic),
+        "" => Vec::new(),
+        topic => topic::to_subject(topic)?,
+    };
     let mut id = 0;
     if qos != QoS::AtMostOnce {
         id = fields.number("packet identifier")?;
         if id == 0 {
             return Err(PacketError::ZeroPublishId(level));
+        }
+    }
+    if let Some(extras) = extras {
+        extras.properties = Properties::parse(fields, Place::Publish)?;
+        if topic.is_empty() && extras.properties.topic_alias.is_none() {
+            return Err(PacketError::EmptyTopic);
+        }
+        if qos == QoS::AtMostOnce && first & 8 != 0 {
+            return Err(PacketError::Malformed("DUP flag with QoS 0"));
         }
     }
     Ok(Publish {
@@ -221,12 +276,41 @@ fn publish<'a>(first: u8, fields: &mut Fields<'a>) -> Result<Publish<'a>, Packet
     })
 }
 
-fn subscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
+fn filter_options(byte: u8, filter: &str) -> Result<FilterOptions, PacketError> {
+    let retain_handling = match byte >> 4 {
+        0 => RetainHandling::Always,
+        1 => RetainHandling::IfNew,
+        2 => RetainHandling::Never,
+        3 => return Err(PacketError::Violation("invalid retain handling")),
+        _ => return Err(PacketError::Malformed("reserved subscription options are set")),
+    };
+    let no_local = byte & 4 != 0;
+    if no_local && split_shared(filter).is_some() {
+        return Err(PacketError::Violation("No Local on a shared subscription"));
+    }
+    Ok(FilterOptions {
+        no_local,
+        retain_as_published: byte & 8 != 0,
+        retain_handling,
+    })
+}
+
+fn subscribe<'a>(
+    fields: &mut Fields<'a>,
+    mut extras: Option<&mut Extras>,
+) -> Result<Packet<'a>, PacketError> {
     let id = fields.packet_id()?;
+    if let Some(extras) = &mut extras {
+        extras.properties = Properties::parse(fields, Place::Subscribe)?;
+    }
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         let topic = filter(fields)?;
-        let level = fields.byte("QoS")?;
+        let mut level = fields.byte("QoS")?;
+        if let Some(extras) = &mut extras {
+            extras.options.push(filter_options(level, topic)?);
+            level &= 3;
+        }
         let qos = QoS::from_number(level).ok_or(PacketError::SubscribeQoS(level))?;
         filters.push(Filter { topic, qos });
     }
@@ -236,8 +320,11 @@ fn subscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
     Ok(Packet::Subscribe { id, filters })
 }
 
-fn unsubscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
+fn unsubscribe<'a>(fields: &mut Fields<'a>, is_v5: bool) -> Result<Packet<'a>, PacketError> {
     let id = fields.packet_id()?;
+    if is_v5 {
+        Properties::parse(fields, Place::Unsubscribe)?;
+    }
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         filters.push(filter(fields)?);

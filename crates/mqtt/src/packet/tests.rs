@@ -152,10 +152,6 @@ fn invalid_packets_have_error_texts() {
         ),
         (packet(0x30, &[&text(b"")]), "topic cannot be empty"),
         (
-            packet(0x30, &[&text(b"a b")]),
-            "character not supported for MQTT topics",
-        ),
-        (
             packet(0x30, &[&text(b"a/+")]),
             "wildcards not allowed in publish's topic: \"a/+\"",
         ),

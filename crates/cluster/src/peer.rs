@@ -18,6 +18,8 @@ pub const LEVEL_REPAIR: u32 = 5;
 pub const LEVEL_WORKERS: u32 = 6;
 /// The protocol level that introduced incoming streams, to which earlier versions would apply limits.
 pub const LEVEL_INCOMING: u32 = 7;
+/// The protocol level that introduced MQTT 5, and MQTT sessions with one consumer.
+pub const LEVEL_MQTT5: u32 = 8;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -104,9 +104,14 @@ impl Charge {
     /// # Errors
     /// The error of the first limit that would be exceeded.
     pub fn check(&self, more: u64) -> Result<(), ApiError> {
+        self.check_with_reserve(more, 0)
+    }
+
+    /// The same with each limit raised by `reserve` bytes.
+    pub(crate) fn check_with_reserve(&self, more: u64, reserve: u64) -> Result<(), ApiError> {
         for (limit, more) in self.weighted(more) {
             let more = if limit.allows_overrun { 0 } else { more };
-            if limit.used().saturating_add(more) > limit.max() {
+            if limit.used().saturating_add(more) > limit.max().saturating_add(reserve) {
                 return Err(limit.error.clone());
             }
         }

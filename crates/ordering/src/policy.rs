@@ -9,9 +9,6 @@ use natterjack_jsapi::stream::StreamConfig;
 
 use crate::loops::returns_to_consumer;
 
-/// Prefix of the streams in which the server keeps MQTT sessions. Their consumers are its own.
-const MQTT_STREAMS: &str = "$MQTT_";
-
 /// Whether `name` matches `pattern`, in which `*` stands for any text.
 fn matches(pattern: &str, name: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else {
@@ -37,7 +34,11 @@ impl StreamPolicies<'_> {
     pub fn apply(&self, name: &str, config: &mut ConsumerConfig) {
         config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
         let stream = &self.stream.name;
-        for policy in self.policies.iter().filter(|_| !stream.starts_with(MQTT_STREAMS)) {
+        for policy in self
+            .policies
+            .iter()
+            .filter(|_| !natterjack_jsapi::extensions::mqtt::is_own_stream(stream))
+        {
             let patterns = [
                 (&policy.account, self.account),
                 (&policy.stream, stream),

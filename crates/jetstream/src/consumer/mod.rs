@@ -376,6 +376,7 @@ impl Consumers {
             pending
                 .into_iter()
                 .for_each(|sseq| consumer.queue_redelivery(sseq));
+            consumer.redeliver.make_contiguous().sort_unstable();
         }
         let (before, after) = (
             ConsumerSettings::effective(&consumer.config),

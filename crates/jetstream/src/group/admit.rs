@@ -2,6 +2,7 @@
 //! `jsConsumerCreateRequest`, consumer.go `addConsumerWithAssignment`).
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerAction, ConsumerConfig, CreateRequest, DeliverPolicy};
+use natterjack_jsapi::extensions::mqtt;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, versioning};
 use natterjack_subject::SubjectIndex;
@@ -234,7 +235,11 @@ impl StreamGroup {
         // nats-server counts any interest, even of subscribers that the consumer would not reach: other queue groups,
         // wildcards.
         let heard = fx.has_interest(old.deliver_subject.as_bytes(), None);
-        check_update(old, &config, heard)?;
+        let epoch = mqtt::epoch(&config);
+        if epoch.is_some() && epoch < mqtt::epoch(old) {
+            return Err(errors::CONSUMER_NAME_EXIST);
+        }
+        check_update(old, &config, heard && epoch.is_none())?;
         Ok(Admitted::Proposed(Command::ConsumerUpdate {
             id,
             config: Box::new(config),
@@ -291,7 +296,7 @@ pub(crate) fn consumer_limits<'a>(
     };
     let account = allowances.limits(tier_replicas)?;
     let max_consumers = match account.max_consumers {
-        ..=0 if stream.max_consumers > 0 => 0,
+        ..=0 if stream.max_consumers > 0 || mqtt::is_own_stream(&stream.name) => 0,
         ..=0 => server.default_max_consumers,
         // The stream compares the limit with its consumers of all tiers, so add those of the other tiers.
         max if allowances.has_tiers() => {

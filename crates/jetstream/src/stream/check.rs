@@ -219,12 +219,26 @@ impl Stream {
 
     /// Checks that account and server have room for `message`.
     pub(super) fn check_usage(&self, message: &Incoming<'_>) -> Result<(), ApiError> {
-        self.charge.check(accounted(
+        let size = accounted(
             self.storage(),
             message.subject.len(),
             message.headers.len(),
             message.payload.len(),
-        ))
+        );
+        self.charge
+            .check(size)
+            .or_else(|_| self.charge.check_with_reserve(size, self.reserve_for(message)))
+    }
+
+    /// By how many bytes `message` may exceed the limits. An MQTT client has to store its session and its PUBRELs before
+    /// it can empty the queue that has filled the store. New sessions cannot use up the room of existing ones.
+    fn reserve_for(&self, message: &Incoming<'_>) -> u64 {
+        const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
+        match self.config.name.as_str() {
+            "$MQTT_sess" if self.store.subject_state(message.subject).is_none() => RESERVE_BYTES / 2,
+            "$MQTT_sess" | "$MQTT_out" => RESERVE_BYTES,
+            _ => 0,
+        }
     }
 
     /// With `discard: new`, checks that the stream has room, including messages in flight.

@@ -18,6 +18,8 @@ pub mod dead_letter;
 #[doc(hidden)]
 pub mod incoming;
 #[doc(hidden)]
+pub mod mqtt;
+#[doc(hidden)]
 pub mod publish_limits;
 pub mod redrive;
 mod status;

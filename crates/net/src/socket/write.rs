@@ -165,6 +165,14 @@ impl Outbound {
         state.claim()
     }
 
+    /// Queues the last bytes of a closed connection, which its task then flushes.
+    pub fn queue_final(&self, bytes: &[u8]) {
+        let mut state = self.state.lock();
+        state.reserve(bytes.len());
+        state.tail.extend_from_slice(bytes);
+        state.pending += bytes.len();
+    }
+
     /// Decides when to flush a claimed backlog. Releases the claim, so that later producers can take over a late flush.
     pub fn request_flush(&self, now_ns: u64) -> FlushTiming {
         let state = &mut *self.state.lock();

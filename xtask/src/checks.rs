@@ -15,9 +15,10 @@ use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
-/// The programs of `tests/clients` that every change needs: those of the manual and of the console.
-const CLIENTS: [&str; 4] = [
+/// The programs of `tests/clients` that every change needs: those of the manual, of MQTT 5 and of the console.
+const CLIENTS: [&str; 5] = [
     "python/test_manual",
+    "python/test_mqtt5",
     "browser/capacity",
     "browser/console",
     "browser/work",

@@ -26,6 +26,7 @@ use crate::link::link_counters::LinkCounters;
 use crate::link::raft_channel::PeerHooks;
 use crate::link::route::Cluster;
 use crate::login::state::LoginState;
+use crate::mqtt::MqttHooks;
 use crate::ocsp::peer::OcspState;
 use crate::operator::OperatorState;
 use crate::system::{self, RequestHandlers};
@@ -96,6 +97,8 @@ pub struct Broker {
     pub leafnodes: OnceLock<Arc<LeafNodes>>,
     /// The other JetStream servers, if JetStream is clustered.
     pub peers: OnceLock<Arc<dyn PeerHooks>>,
+    /// The MQTT server, if it has a listener.
+    pub mqtt: OnceLock<Arc<dyn MqttHooks>>,
     /// Handlers of the `$SYS.REQ` monitoring and administration requests.
     pub request_handlers: OnceLock<Box<dyn RequestHandlers>>,
     /// Notified when the server must stop, for example because its certificate was revoked.
@@ -138,6 +141,7 @@ impl Broker {
             started: clock::wall(),
             listening: OnceLock::new(),
             websockets: OnceLock::new(),
+            mqtt: OnceLock::new(),
             ready: AtomicBool::new(false),
             lame_duck: AtomicBool::new(false),
             jetstream: ArcSwapOption::empty(),

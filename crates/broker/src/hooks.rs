@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use natterjack_jsapi::GoTime;
 
 use crate::account::Account;
 
@@ -16,6 +17,15 @@ pub struct ReplicatedStream {
     /// Subjects on which publishes wait for a leader. None for a `no_ack` stream: it records traffic that is meant for
     /// other subscribers.
     pub subjects: Vec<String>,
+}
+
+/// A stream that this server leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LedStream {
+    /// Tells it from an earlier stream of the same name.
+    pub created: GoTime,
+    pub last_sequence: u64,
+    pub allows_direct: bool,
 }
 
 /// Implemented by JetStream, and registered with the broker while JetStream is enabled.
@@ -40,4 +50,10 @@ pub trait JetStreamHooks: Debug + Send + Sync {
 
     /// Whether the stream with the raft group `group` still exists, is replicated, and has a quorum online.
     fn expects_leader(&self, group: u64) -> bool;
+
+    /// The stream `name` of `account`, if this server leads it and it is in service.
+    fn led_stream(&self, account: &str, name: &str) -> Option<LedStream>;
+
+    /// Whether a server of the cluster runs a version without MQTT 5.
+    fn has_servers_before_mqtt5(&self) -> bool;
 }

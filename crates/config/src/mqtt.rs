@@ -29,7 +29,7 @@ pub struct Mqtt {
     pub no_auth_user: Option<String>,
     /// How long to wait for an acknowledgement before redelivering, in nanoseconds.
     pub ack_wait_ns: i64,
-    /// Maximum unacknowledged messages per QoS 1 or 2 subscription.
+    /// Maximum unacknowledged messages per client.
     pub max_ack_pending: u16,
     /// Timeout of JetStream API requests, in nanoseconds.
     pub api_timeout_ns: i64,
@@ -45,6 +45,34 @@ pub struct Mqtt {
     pub reject_qos2_publish: bool,
     /// Whether subscriptions with QoS 2 get QoS 1.
     pub downgrade_qos2_subscribe: bool,
+    /// Longest time that a session outlives its connection, in seconds.
+    pub max_session_expiry_s: Option<u32>,
+    /// Longest Keep Alive of an MQTT 5 client, in seconds.
+    pub max_keep_alive_s: Option<u16>,
+    /// Most unacknowledged QoS 1 and 2 messages from an MQTT 5 client.
+    pub receive_maximum: u16,
+    /// Most topic aliases of an MQTT 5 client.
+    pub topic_alias_maximum: u16,
+    /// Most messages that wait for a session without a connection.
+    pub max_queued_messages: Option<u64>,
+    /// The shared groups that keep the order of each topic.
+    pub ordered_groups: Vec<String>,
+    /// The subjects on which the messages of NATS clients have a QoS or are retained.
+    pub from_nats: Vec<FromNats>,
+}
+
+/// An entry of `from_nats`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FromNats {
+    /// The subject filter.
+    pub subject: String,
+    /// The account; `None` for all.
+    pub account: Option<String>,
+    /// 0, 1 or 2.
+    pub qos: u8,
+    /// Whether the messages are retained.
+    pub retain: bool,
 }
 
 impl Default for Mqtt {
@@ -67,6 +95,13 @@ impl Default for Mqtt {
             consumer_inactive_threshold_ns: 0,
             reject_qos2_publish: false,
             downgrade_qos2_subscribe: false,
+            max_session_expiry_s: None,
+            max_keep_alive_s: None,
+            receive_maximum: 1_024,
+            topic_alias_maximum: 64,
+            max_queued_messages: None,
+            ordered_groups: Vec::new(),
+            from_nats: Vec::new(),
         }
     }
 }
@@ -113,6 +148,12 @@ impl Mqtt {
             return fail(format!(
                 "mqtt authentication {what} not compatible with presence of users/nkeys"
             ));
+        }
+        let is_known =
+            |name: &&String| *name == "$G" || options.accounts.iter().any(|account| account.name == **name);
+        let mut accounts = self.from_nats.iter().filter_map(|rule| rule.account.as_ref());
+        if let Some(name) = accounts.find(|name| !options.accounts.is_empty() && !is_known(name)) {
+            return fail(format!("mqtt from_nats: account {name:?} is not defined"));
         }
         if self.ack_wait_ns < 0 {
             return fail("ack wait must be a positive value".into());
@@ -220,6 +261,18 @@ mod tests {
             (
                 "mqtt { authorization { users: [] } }",
                 "a.conf:1:23: unknown field \"users\"",
+            ),
+            (
+                "mqtt { max_keep_alive: \"24h\" }",
+                "a.conf:1:7: max_keep_alive must be between 1s and 65535s",
+            ),
+            (
+                "mqtt { receive_maximum: 0 }",
+                "a.conf:1:7: receive_maximum must be between 1 and 65535",
+            ),
+            (
+                "mqtt { from_nats: [ {subject: \"a/#\", qos: 1} ] }",
+                "a.conf:1:21: from_nats needs a NATS subject such as \"cmd.>\", got \"a/#\"",
             ),
         ] {
             assert_eq!(settings(text).unwrap_err(), [expected], "{text}");

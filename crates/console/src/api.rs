@@ -16,7 +16,7 @@ pub enum Answer {
 }
 
 /// The last part of each path.
-pub const ENDPOINTS: [&str; 10] = [
+pub const ENDPOINTS: [&str; 11] = [
     "overview",
     "stream",
     "server",
@@ -27,6 +27,7 @@ pub const ENDPOINTS: [&str; 10] = [
     "consumers",
     "clients",
     "links",
+    "mqtt",
 ];
 
 /// Answers a request for one of [`ENDPOINTS`].
@@ -56,6 +57,7 @@ pub fn answer(snapshot: &Snapshot, endpoint: &str, params: Params<'_>) -> Result
         "consumers" => list(snapshot.consumers.iter().filter(|row| has(row.key())), params),
         "clients" => list(&snapshot.clients, params),
         "links" => list(&snapshot.links, params),
+        "mqtt" => list(&snapshot.mqtt, params),
         _ => Err(Failure::new(404, "There is no such page.")),
     }
 }
@@ -98,6 +100,7 @@ fn overview(snapshot: &Snapshot) -> Value {
             "objects": of_kind("objects"),
             "consumers": snapshot.consumers.len(),
             "clients": snapshot.clients.len(),
+            "mqtt": snapshot.mqtt.len(),
             "messages": states().map(|state| state.messages).fold(0, u64::saturating_add),
             "bytes": states().map(|state| state.bytes).fold(0, u64::saturating_add),
         },

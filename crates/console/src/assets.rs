@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/client.js",
     "pages/consumer.js",
     "pages/dead-letters.js",
+    "pages/mqtt.js",
     "pages/editor.js",
     "pages/fields.js",
     "pages/keys.js",

@@ -19,6 +19,8 @@ pub const STREAMS_MAX: usize = 50_000;
 pub const CONSUMERS_MAX: usize = 50_000;
 /// Most clients in one report.
 pub const CLIENTS_MAX: usize = 10_000;
+/// Most MQTT sessions and groups in one report.
+pub const MQTT_ENTRIES_MAX: usize = 50_000;
 /// Most closed clients in one report.
 pub const CLOSED_CLIENTS_MAX: usize = 100;
 /// Most links in one report.
@@ -54,6 +56,8 @@ report_types! {
         /// The latest clients to disconnect.
         pub closed_clients: Vec<Client>,
         pub links: Vec<Link>,
+/// Of the accounts whose session stream this server leads.
+pub mqtt: Vec<MqttEntry>,
         pub slow: Slow,
         /// Absent in the reports of earlier versions.
         pub findings: Option<Vec<Finding>>,
@@ -63,6 +67,22 @@ report_types! {
         pub recording: Option<Recording>,
         /// Whether a limit or a deadline has cut the report short.
         pub is_partial: bool,
+    }
+
+    /// An MQTT session or shared group.
+    pub struct MqttEntry {
+        pub account: String,
+        pub is_group: bool,
+        /// The client id, or the filter of the group.
+        pub name: String,
+        /// Its consumer on `$MQTT_msgs`, if it has one.
+        pub consumer: String,
+        pub members: u64,
+        pub connected: u64,
+        pub subscriptions: Option<u64>,
+        /// When the client left and when its session ends, milliseconds since 1970.
+        pub left_ms: Option<u64>,
+        pub ends_ms: Option<u64>,
     }
 
     pub struct AccountUsage {

@@ -11,6 +11,7 @@ import { consumerPage } from "./pages/consumer.js";
 import { editPage } from "./pages/editor.js";
 import { bucketsPage, clientsPage, consumersPage, objectStoresPage, serversPage, streamsPage } from "./pages/lists.js";
 import { livePage } from "./pages/live.js";
+import { mqttPage } from "./pages/mqtt.js";
 import { overviewPage } from "./pages/overview.js";
 import { serverPage } from "./pages/server.js";
 import { streamPage } from "./pages/stream.js";
@@ -29,6 +30,7 @@ const SECTIONS = [
   ["buckets", "Buckets", bucketsPage],
   ["objects", "Object stores", objectStoresPage],
   ["clients", "Clients", clientsPage],
+  ["mqtt", "MQTT", mqttPage],
   ["capacity", "Capacity", capacityPage],
   ["live", "Live", livePage],
 ];
@@ -53,7 +55,8 @@ let page;
 let current = "";
 
 function showNavigation() {
-  update(byId("nav"), ...SECTIONS.map(([name, title]) =>
+  const used = SECTIONS.filter(([name]) => name !== "mqtt" || name === current || overview?.totals.mqtt);
+  update(byId("nav"), ...used.map(([name, title]) =>
     h("a", { href: href(name), "aria-current": name === current && "page" }, title,
       overview && name in overview.totals && h("span", { class: "aside" }, count(overview.totals[name])))));
 }

@@ -35,7 +35,9 @@ export const reasonTitle = (reason) => REASONS[reason] ?? reason.replaceAll("_",
 
 /** @type {Record<string, [string, Tone]>} The states of servers, streams, replicas, consumers and clients. */
 const STATES = {
+  absent: ["not connected", "muted"],
   behind: ["catching up", "warn"],
+  connected: ["connected", "good"],
   current: ["current", "good"],
   damaged: ["lost messages", "bad"],
   degraded: ["replica offline", "warn"],

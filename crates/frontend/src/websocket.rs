@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::ListenError;
-use crate::mqtt::{self, Mqtt};
+
 use head::RequestBuffer;
 
 /// Maximum number of concurrent handshakes. Above it, the oldest is aborted.
@@ -81,7 +81,7 @@ pub fn listen(broker: &Broker) -> Result<Option<Listener>, ListenError> {
 }
 
 /// Accepts WebSocket clients until the task is aborted.
-pub async fn accept(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, listener: Option<Listener>) {
+pub async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
     let Some(mut listener) = listener else {
         return pending().await;
     };
@@ -99,12 +99,7 @@ pub async fn accept(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, listener: Opti
                 .has_capacity(address, &config.options.limits)
         };
         if has_capacity {
-            let task = tokio::spawn(open(
-                Arc::clone(&broker),
-                mqtt.clone(),
-                incoming,
-                Arc::clone(&budget),
-            ));
+            let task = tokio::spawn(open(Arc::clone(&broker), incoming, Arc::clone(&budget)));
             handshakes.push(task.abort_handle());
         }
         if uses_reserved_fd {
@@ -137,7 +132,7 @@ impl PendingHandshakes {
 }
 
 /// Runs the TLS handshake and the HTTP upgrade within the handshake timeout.
-async fn open(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, incoming: Incoming, budget: Arc<Semaphore>) {
+async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
     let config = broker.config.load_full();
     let Some(port) = &config.tls.websocket else { return };
     let _unsupported = incoming.stream.set_nodelay(true);
@@ -146,7 +141,7 @@ async fn open(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, incoming: Incoming, 
     let handshake = Handshake {
         io: Io::tcp(incoming.stream),
         address,
-        has_mqtt: mqtt.is_some(),
+        has_mqtt: broker.mqtt.get().is_some(),
         pre_auth_bytes_max: config.options.limits.pre_auth_bytes_max,
     };
     let deadline = Instant::now() + Duration::from_nanos(port.options.handshake_timeout_ns());
@@ -170,8 +165,8 @@ async fn open(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, incoming: Incoming, 
         Service::Clients => crate::client::accept::admit(&broker, handshake.io, address, uses_reserved_fd),
         Service::LeafNodes => leaf::admit(&broker, handshake.io, address),
         Service::Mqtt => {
-            if let Some(mqtt) = &mqtt {
-                mqtt::admit(&broker, mqtt, handshake.io, address, uses_reserved_fd);
+            if let Some(mqtt) = broker.mqtt.get() {
+                Arc::clone(mqtt).admit(&broker, handshake.io, address, uses_reserved_fd);
             }
         }
     }

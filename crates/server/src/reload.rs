@@ -18,7 +18,7 @@ use natterjack_broker::{ocsp, operator};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
 use natterjack_config::{Options, Settings, changes};
-use natterjack_frontend::mqtt;
+use natterjack_mqtt_server as mqtt;
 use natterjack_net::tls::{ClientTls, LoadedTls};
 use natterjack_net::{clock, log};
 

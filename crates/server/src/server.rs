@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use natterjack_broker::broker::Broker;
 use natterjack_config::Options;
-use natterjack_frontend::mqtt::Mqtt;
 use natterjack_jetstream_server::{Host, JetStream};
 use natterjack_jsapi::GoTime;
+use natterjack_mqtt_server::Mqtt;
 use natterjack_net::clock;
 use parking_lot::Mutex;
 
@@ -26,7 +26,7 @@ pub(crate) const GIT_COMMIT: &str = env!("NATTERJACK_COMMIT");
 pub(crate) struct Server {
     pub(crate) broker: Arc<Broker>,
     pub(crate) jetstream_host: Arc<Host>,
-    /// MQTT, if it is enabled.
+    /// MQTT, once the server has started.
     pub(crate) mqtt: OnceLock<Arc<Mqtt>>,
     pub(crate) config_source: ConfigSource,
     /// When the configuration was last loaded.

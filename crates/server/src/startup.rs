@@ -12,8 +12,9 @@ use natterjack_broker::ocsp::staple::Stapler;
 use natterjack_broker::{ocsp, operator, system};
 use natterjack_config::Settings;
 use natterjack_config::operator::Resolver;
-use natterjack_frontend::{client, mqtt, websocket};
+use natterjack_frontend::{client, websocket};
 use natterjack_jetstream_server::storage;
+use natterjack_mqtt_server as mqtt;
 use natterjack_net::listen::{self, Listener};
 use natterjack_net::tls::LoadedTls;
 use tokio::runtime::Runtime;
@@ -139,9 +140,7 @@ pub(crate) fn recover(server: &Arc<Server>) -> Result<Listeners, StartError> {
     }
     tokio::spawn(monitor::healthz::limit_wait_for_links(Arc::clone(server)));
     tokio::spawn(monitor::console::recorder::run(Arc::clone(server)));
-    if let Some(mqtt) = mqtt::start(broker).map_err(StartError::listen)? {
-        let _already_set = server.mqtt.set(mqtt);
-    }
+    let _already_set = server.mqtt.set(mqtt::start(broker).map_err(StartError::listen)?);
     let websockets = websocket::listen(broker).map_err(StartError::listen)?;
     let (host, port) = (&broker.options.host, broker.options.port);
     let listener = listen::bind("Client", host, port).map_err(|error| {
@@ -175,11 +174,7 @@ pub(crate) fn accept(
     start_links(broker)?;
     operator::fetch_system_account(broker);
     let clients = client::accept::accept(Arc::clone(broker), listeners.clients);
-    let websockets = websocket::accept(
-        Arc::clone(broker),
-        server.mqtt.get().cloned(),
-        listeners.websockets,
-    );
+    let websockets = websocket::accept(Arc::clone(broker), listeners.websockets);
     let accepting = tokio::spawn(async {
         tokio::join!(clients, websockets);
     });

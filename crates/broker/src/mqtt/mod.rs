@@ -1,7 +1,34 @@
-//! The parts of MQTT that the router needs: delivery to subscribers, and the subjects that stay within a server. The
-//! listener, sessions and streams are in `natterjack-frontend`, and the codec is in `natterjack-mqtt`.
+//! The parts of MQTT that the router needs: delivery to subscribers, messages from NATS publishers, and the subjects
+//! that stay within a server. The listener, sessions and streams are in `natterjack-mqtt-server`.
 
 pub mod domain;
-pub mod sparkplug;
+pub mod from_nats;
+pub mod receiver;
+mod sparkplug;
 pub mod subscriber;
 pub mod trace;
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use natterjack_mqtt::message::Message;
+use natterjack_net::socket::io::Io;
+
+use crate::broker::Broker;
+use crate::router::dispatcher::Dispatcher;
+
+/// Implemented by the MQTT server, and registered with the broker if it has an `mqtt` block.
+pub trait MqttHooks: Debug + Send + Sync {
+    /// Serves a client that has come through the WebSocket listener.
+    fn admit(self: Arc<Self>, broker: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool);
+
+    /// Stores the retained and queued copies of a NATS publisher's message, and then sends a PubAck to `reply`.
+    fn store(
+        &self,
+        dispatcher: &mut Dispatcher,
+        message: &Message<'_>,
+        user: Option<String>,
+        reply: Option<&[u8]>,
+    );
+}

@@ -1,37 +1,16 @@
-//! Sparkplug B awareness: birth messages are retained as certificates, and death messages are stamped with their
-//! delivery time.
+//! Stamps Sparkplug B death messages with their delivery time.
 
 use std::borrow::Cow;
 
 use natterjack_net::clock;
 use prost::encoding::{DecodeContext, WireType, decode_key, encode_key, encode_varint, skip_field};
 
-/// The topic prefix `spBv1.0/` as a subject.
-const NAMESPACE: &[u8] = b"spBv1//0.";
-/// Prefix that turns the subject of a birth message into that of its certificate.
-pub const CERTIFICATES: &[u8] = b"$sparkplug.certificates.";
 /// Number of the protobuf field that holds a payload's timestamp, in milliseconds since 1970.
 const TIMESTAMP: u32 = 1;
 
-/// The message type in `spBv1.0/<group>/<type>/<node>[/<device>]`.
-fn message_type(subject: &[u8]) -> Option<&[u8]> {
-    let mut levels = natterjack_subject::tokens(subject.strip_prefix(NAMESPACE)?);
-    let kind = levels.nth(1)?;
-    matches!(levels.count(), 1 | 2).then_some(kind)
-}
-
-pub fn is_birth(subject: &[u8]) -> bool {
-    matches!(message_type(subject), Some(b"NBIRTH" | b"DBIRTH"))
-}
-
-/// The subject of the birth message, if `subject` is that of a certificate.
-pub fn birth_of(subject: &[u8]) -> Option<&[u8]> {
-    subject.strip_prefix(CERTIFICATES).filter(|birth| is_birth(birth))
-}
-
 /// The payload that an MQTT subscriber gets. An NDEATH is a will, so its own timestamp is that of the CONNECT.
-pub fn delivered_payload<'a>(subject: &[u8], payload: &'a [u8]) -> Cow<'a, [u8]> {
-    if !matches!(message_type(subject), Some(b"NDEATH" | b"DDEATH")) {
+pub(super) fn delivered_payload<'a>(subject: &[u8], payload: &'a [u8]) -> Cow<'a, [u8]> {
+    if !natterjack_mqtt::sparkplug::is_death(subject) {
         return Cow::Borrowed(payload);
     }
     let now_ms = u64::try_from(clock::wall().0 / 1_000_000).unwrap_or(0);
@@ -60,14 +39,6 @@ fn with_timestamp(payload: &[u8], ms: u64) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn births_name_a_node_and_at_most_a_device() {
-        assert!(is_birth(b"spBv1//0.g.NBIRTH.n") && is_birth(b"spBv1//0.g.DBIRTH.n.d"));
-        for other in ["g.NBIRTH", "g.DBIRTH.n.d.e", "g.NDATA.n", "NBIRTH.g.n"] {
-            assert!(!is_birth(&[NAMESPACE, other.as_bytes()].concat()), "{other}");
-        }
-    }
 
     #[test]
     fn only_the_timestamp_changes() {

@@ -1,75 +1,63 @@
-//! The router's view of an MQTT subscription: encodes messages as QoS 0 PUBLISH packets, in the publisher's task.
+//! The router's view of an MQTT subscription: sends its messages with QoS 0, unless a consumer delivers them.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use natterjack_mqtt::encode::{Delivery, publish_head};
-use natterjack_mqtt::{QoS, record, topic};
-use natterjack_net::socket::write::{Parts, Queued};
+use natterjack_jsapi::extensions::mqtt::REPLY_PREFIX;
+use natterjack_mqtt::encode::Delivery;
+use natterjack_mqtt::message::{PUBLISHER, PULLERS_PREFIX, WAS_RETAINED, queued_qos};
+use natterjack_mqtt::v5::encode::Outgoing;
+use natterjack_mqtt::v5::{SubscriptionOptions, Version};
+use natterjack_mqtt::{QoS, sparkplug, topic};
 use natterjack_proto::Headers;
 
-use super::{sparkplug, trace};
-use crate::conn::{CloseReason, Conn};
+use super::receiver::{Receiver, Unsent};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
 use crate::router::trace::Undelivered;
 
-/// The QoS of a message that an MQTT client published with QoS 1 or 2.
-fn stored_qos(message: &Routed<'_>) -> Option<QoS> {
-    if message.headers_len == 0 {
-        return None;
-    }
-    let qos = record::published_qos(Headers::new(message.headers()).get(record::PUBLISHED)?)?;
-    (qos > QoS::AtMostOnce).then_some(qos)
-}
-
-/// Stores a QoS 1 or 2 message that a service import brings into the account of `dispatcher` on `subject`, for that
-/// account's sessions.
-pub fn store_imported(dispatcher: &mut Dispatcher, subject: &[u8], message: &Routed<'_>) {
-    let Some(qos) = stored_qos(message) else { return };
-    if message.subject.starts_with(record::OWN_PREFIX)
-        || dispatcher.trace.as_ref().is_some_and(|trace| trace.is_dry_run)
-    {
-        return;
-    }
-    let stored = [record::MESSAGE_PREFIX.as_bytes(), subject].concat();
-    let headers = record::headers(&[(record::PUBLISHED, &[b'0' + qos.number()])]);
-    dispatcher.route(&Routed {
-        subject: &stored,
-        import_path: message.import_path,
-        headers_len: headers.len(),
-        body: &[&headers, message.payload()].concat(),
-        ..Routed::default()
-    });
-}
-
-/// An MQTT client and the QoS of its subscription.
+/// An MQTT client and the options of its subscription.
 #[derive(Debug)]
 pub struct Subscriber {
-    pub conn: Arc<Conn>,
-    qos: AtomicU8,
+    pub receiver: Arc<Receiver>,
+    /// The packed [`SubscriptionOptions`].
+    options: AtomicU32,
+    watch: AtomicU32,
 }
 
 impl Subscriber {
-    pub fn new(conn: &Arc<Conn>, qos: QoS) -> Self {
+    pub fn new(receiver: &Arc<Receiver>, options: SubscriptionOptions, watch: u32) -> Self {
         Self {
-            conn: Arc::clone(conn),
-            qos: AtomicU8::new(qos.number()),
+            receiver: Arc::clone(receiver),
+            options: AtomicU32::new(options.pack()),
+            watch: AtomicU32::new(watch),
         }
     }
 
-    pub fn set_qos(&self, qos: QoS) {
-        self.qos.store(qos.number(), Ordering::Relaxed);
+    pub fn update(&self, options: SubscriptionOptions, watch: u32) {
+        self.options.store(options.pack(), Ordering::Relaxed);
+        self.watch.store(watch, Ordering::Relaxed);
     }
 
-    /// Whether the subscription's consumer delivers the message. That is not so for a stream import, since only the
-    /// exporting account stores the message.
-    fn is_delivered_by_consumer(&self, message: &Routed<'_>, dispatcher: &Dispatcher) -> bool {
-        self.qos.load(Ordering::Relaxed) > 0
-            && stored_qos(message).is_some()
-            && Arc::ptr_eq(&dispatcher.account, &self.conn.state.lock().account)
+    /// Whether a consumer delivers the message: the session's, or in a group that of the members with QoS 1. That is
+    /// not so for a stream import, since only the exporting account stores the message.
+    fn is_delivered_by_consumer(
+        &self,
+        sub: &Sub,
+        qos: QoS,
+        message: &Routed<'_>,
+        dispatcher: &Dispatcher,
+    ) -> bool {
+        let has_pullers = |group: &[u8]| {
+            dispatcher
+                .account
+                .is_subscribed(&[PULLERS_PREFIX.as_bytes(), group].concat(), None)
+        };
+        (qos > QoS::AtMostOnce || sub.queue.is_some())
+            && queued_qos(message.headers()).is_some()
+            && (qos > QoS::AtMostOnce || sub.queue.as_deref().is_some_and(has_pullers))
+            && Arc::ptr_eq(&dispatcher.account, &self.receiver.conn.state.lock().account)
     }
 
     /// Sends `message`, which was routed on `to`, to the client.
@@ -80,8 +68,9 @@ impl Subscriber {
         to: &[u8],
         dispatcher: &mut Dispatcher,
     ) -> Result<(), Undelivered> {
-        let conn = &self.conn;
+        let (receiver, conn) = (&self.receiver, &self.receiver.conn);
         if topic::is_reserved_for(&sub.subject, message.subject)
+            || message.subject.starts_with(REPLY_PREFIX.as_bytes())
             || (sub.filtered.load(Ordering::Relaxed) && !conn.may_receive(to, message.subject, None))
         {
             return Err(Undelivered::SubscriptionDenied);
@@ -92,48 +81,49 @@ impl Subscriber {
         if conn.is_closed() {
             return Err(Undelivered::ClientClosed);
         }
-        if dispatcher.trace.as_ref().is_some_and(|trace| trace.is_dry_run)
-            || self.is_delivered_by_consumer(message, dispatcher)
-        {
+        let (options, headers) = (
+            SubscriptionOptions::unpack(self.options.load(Ordering::Relaxed)),
+            Headers::new(message.headers()),
+        );
+        if options.no_local && headers.get(PUBLISHER) == Some(receiver.id_hash.as_bytes()) {
+            return Err(Undelivered::NoEcho);
+        }
+        if dispatcher.trace.as_ref().is_some_and(|trace| trace.is_dry_run) {
             return Ok(());
         }
-        let mut topic = Vec::with_capacity(message.subject.len());
-        topic::from_subject(message.subject, &mut topic);
-        let payload = sparkplug::delivered_payload(message.subject, message.payload());
-        let mut head = Vec::with_capacity(topic.len() + 8);
-        let options = Delivery {
-            retain: sparkplug::birth_of(message.subject).is_some(),
-            ..Delivery::default()
-        };
-        if !publish_head(&mut head, &topic, options, payload.len()) {
-            return Err(Undelivered::SubscriptionDenied);
+        let watch = self.watch.load(Ordering::Relaxed);
+        if receiver.is_watching(watch) && headers.get(WAS_RETAINED).is_some() {
+            receiver.mark_replaced(watch, message.subject);
         }
+        // The delivery of another consumer has the headers of its stored message too.
+        if self.is_delivered_by_consumer(sub, options.qos, message, dispatcher) && *message.subject == *to {
+            return Ok(());
+        }
+        let retain = sparkplug::birth_of(message.subject).is_some()
+            || (options.retain_as_published && headers.get(WAS_RETAINED).is_some());
+        let outgoing = Outgoing {
+            subject: message.subject,
+            headers: message.headers(),
+            reply: message.reply,
+            subscription_ids: &[options.id],
+            age_s: 0,
+            delivery: Delivery {
+                retain,
+                ..Delivery::default()
+            },
+        };
+        // Granted first, since the client may answer before this task continues.
+        if let Some(reply) = message.reply.filter(|_| receiver.encoder.version == Version::V5) {
+            conn.allow_reply(reply);
+        }
+        let shared = message.shared.map(|shared| shared.slice(message.headers_len..));
+        receiver
+            .send_live(&outgoing, message.payload(), shared.as_ref(), dispatcher)
+            .map_err(|unsent| match unsent {
+                Unsent::Closed => Undelivered::ClientClosed,
+                _ => Undelivered::SubscriptionDenied,
+            })?;
         sub.delivered.fetch_add(1, Ordering::Relaxed);
-        trace::sent_publish(conn, &topic, options, payload.len());
-        let shared = message.shared.filter(|_| matches!(payload, Cow::Borrowed(_)));
-        let shared = shared.map(|shared| shared.slice(message.headers_len..));
-        let parts = Parts {
-            head: &head,
-            sid: b"",
-            tail: b"",
-            body: &payload,
-            end: b"",
-            shared: shared.as_ref(),
-        };
-        let (queued, stall) = conn.outbound.queue_message(&parts);
-        if stall {
-            dispatcher.set_stalled(conn);
-        }
-        match queued {
-            Queued::Claimed => dispatcher.schedule_flush(conn),
-            Queued::AlreadyClaimed => {}
-            Queued::Closed => return Err(Undelivered::ClientClosed),
-            Queued::TooSlow => {
-                conn.close(CloseReason::SlowConsumerPendingBytes);
-                return Err(Undelivered::ClientClosed);
-            }
-        }
-        dispatcher.sent.add(payload.len());
         Ok(())
     }
 }

@@ -1,7 +1,9 @@
 //! Trace logging of packets, worded as in nats-server. The texts are formatted only when tracing is on.
 
-use natterjack_mqtt::encode::Delivery;
-use natterjack_mqtt::{Connect, Filter, Publish, topic};
+use natterjack_mqtt::encode::{self, Delivery};
+use natterjack_mqtt::v5::encode::{Control, Outgoing};
+use natterjack_mqtt::v5::reason;
+use natterjack_mqtt::{Connect, Filter, Packet, Publish, topic};
 use natterjack_net::log;
 
 use crate::conn::Conn;
@@ -13,15 +15,60 @@ pub fn received(conn: &Conn, text: impl FnOnce() -> String) {
     }
 }
 
-/// Traces a sent packet, which `text` describes.
-pub fn sent(conn: &Conn, text: impl FnOnce() -> String) {
-    if log::is_trace_enabled() {
-        natterjack_net::trace!("{} - ->> [{}]", conn.label(), text());
+/// Traces a sent packet other than PUBLISH.
+pub fn sent(conn: &Conn, packet: &Control) {
+    if !log::is_trace_enabled() {
+        return;
     }
+    let text = match packet {
+        Control::Accept(terms) => format!("CONNACK sp={} rc=0", terms.session_present),
+        Control::Refuse(code) => format!(
+            "CONNACK sp=false rc={}",
+            reason::return_code(*code).unwrap_or(*code)
+        ),
+        Control::Ack {
+            kind: encode::PUBACK,
+            id,
+            ..
+        } => format!("PUBACK pi={id}"),
+        Control::Ack {
+            kind: encode::PUBREC,
+            id,
+            ..
+        } => format!("PUBREC pi={id}"),
+        Control::Ack {
+            kind: encode::PUBREL,
+            id,
+            ..
+        } => format!("PUBREL pi={id}"),
+        Control::Ack { id, .. } => format!("PUBCOMP pi={id}"),
+        Control::SubAck { id, .. } => format!("SUBACK pi={id}"),
+        Control::UnsubAck { id, .. } => format!("UNSUBACK pi={id}"),
+        Control::Pong => "PINGRESP".into(),
+        Control::Disconnect(code) => format!("DISCONNECT rc={code}"),
+    };
+    natterjack_net::trace!("{} - ->> [{text}]", conn.label());
 }
 
-pub fn connack(conn: &Conn, session_present: bool, code: u8) {
-    sent(conn, || format!("CONNACK sp={session_present} rc={code}"));
+/// Traces a received packet other than CONNECT.
+#[inline]
+pub fn packet(conn: &Conn, packet: &Packet<'_>) {
+    if !log::is_trace_enabled() {
+        return;
+    }
+    let text = match packet {
+        Packet::Publish(publish) => return received_publish(conn, publish),
+        Packet::Connect(_) => return,
+        Packet::PubAck(id) => format!("PUBACK pi={id}"),
+        Packet::PubRec(id) => format!("PUBREC pi={id}"),
+        Packet::PubRel(id) => format!("PUBREL pi={id}"),
+        Packet::PubComp(id) => format!("PUBCOMP pi={id}"),
+        Packet::Subscribe { id, filters } => subscribe(*id, filters),
+        Packet::Unsubscribe { id, filters } => unsubscribe(*id, filters),
+        Packet::Ping => "PINGREQ".into(),
+        Packet::Disconnect => "DISCONNECT".into(),
+    };
+    received(conn, || text);
 }
 
 /// Formats a CONNECT, with the password masked.
@@ -47,11 +94,7 @@ pub fn connect(id: &str, connect: &Connect<'_>) -> String {
     text
 }
 
-/// Traces a received PUBLISH.
-pub fn received_publish(conn: &Conn, publish: &Publish<'_>) {
-    if !log::is_trace_enabled() {
-        return;
-    }
+fn received_publish(conn: &Conn, publish: &Publish<'_>) {
     let options = Delivery {
         qos: publish.qos,
         retain: publish.retain,
@@ -66,8 +109,17 @@ pub fn received_publish(conn: &Conn, publish: &Publish<'_>) {
 }
 
 /// Traces a sent PUBLISH.
-pub fn sent_publish(conn: &Conn, topic: &[u8], options: Delivery, size: usize) {
-    sent(conn, || message(topic, options, size));
+#[inline]
+pub(super) fn sent_publish(conn: &Conn, outgoing: &Outgoing<'_>, size: usize) {
+    if log::is_trace_enabled() {
+        let mut name = Vec::new();
+        topic::from_subject(outgoing.subject, &mut name);
+        natterjack_net::trace!(
+            "{} - ->> [{}]",
+            conn.label(),
+            message(&name, outgoing.delivery, size)
+        );
+    }
 }
 
 fn message(topic: &[u8], options: Delivery, size: usize) -> String {
@@ -88,14 +140,14 @@ fn filter(filter: &str) -> String {
     format!("{filter} ({})", String::from_utf8_lossy(&subject))
 }
 
-pub fn subscribe(id: u16, filters: &[Filter<'_>]) -> String {
+fn subscribe(id: u16, filters: &[Filter<'_>]) -> String {
     let filters = filters
         .iter()
         .map(|f| format!("{} QoS={}", filter(f.topic), f.qos.number()));
     format!("SUBSCRIBE [{}] pi={id}", filters.collect::<Vec<_>>().join(", "))
 }
 
-pub fn unsubscribe(id: u16, filters: &[&str]) -> String {
+fn unsubscribe(id: u16, filters: &[&str]) -> String {
     let filters: Vec<_> = filters.iter().map(|f| filter(f)).collect();
     format!("UNSUBSCRIBE [{}] pi={id}", filters.join(", "))
 }

@@ -20,7 +20,7 @@ use super::trace::Crossing;
 use crate::account::Account;
 use crate::account::imports::{Service, Stream};
 use crate::account::responses::PendingRequest;
-use crate::mqtt::subscriber::store_imported;
+use crate::mqtt::from_nats::store_forwarded;
 
 /// Header that describes the requester to a service.
 pub(crate) const REQUEST_INFO_HEADER: &str = "Nats-Request-Info";
@@ -261,7 +261,7 @@ impl Dispatcher {
             role: message.role_on(to),
         };
         let delivered = self.in_account(&service.exporter, |dispatcher| {
-            store_imported(dispatcher, &target_subject, &request);
+            store_forwarded(dispatcher, &target_subject, &request);
             dispatcher.route_to(&target_subject, None, &request)
         });
         if let (false, Some(reply)) = (delivered, &reply)

@@ -468,7 +468,7 @@ impl Dispatcher {
     ) -> bool {
         let outcome = client.deliver(sub, message, to, self);
         if let Some(trace) = &self.trace {
-            trace.delivered(&client.conn, sub, outcome);
+            trace.delivered(&client.receiver.conn, sub, outcome);
         }
         outcome.is_ok()
     }

@@ -132,8 +132,15 @@ impl Sub {
     }
 
     /// A subscription of an MQTT client.
-    pub fn mqtt(subject: &[u8], sid: &[u8], subscriber: Subscriber, filtered: bool) -> Arc<Self> {
+    pub fn mqtt(
+        subject: &[u8],
+        queue: Option<&[u8]>,
+        sid: &[u8],
+        subscriber: Subscriber,
+        filtered: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
+            queue: queue.map(Into::into),
             sid: sid.into(),
             filtered: AtomicBool::new(filtered),
             ..Self::new(subject, Target::Mqtt(subscriber))
@@ -215,7 +222,7 @@ impl Sub {
     pub fn conn(&self) -> Option<&Arc<Conn>> {
         match &self.target {
             Target::Client(conn) => Some(conn),
-            Target::Mqtt(subscriber) => Some(&subscriber.conn),
+            Target::Mqtt(subscriber) => Some(&subscriber.receiver.conn),
             Target::Import(ImportTarget::Stream(imported)) => imported.sub.conn(),
             Target::Service(_)
             | Target::Route(_)

@@ -1,9 +1,12 @@
 //! Keys of the `mqtt` block.
 
+use std::fmt::Display;
+
 use natterjack_conf::{Kind, Value};
 
 use super::{Key, Reload, Section, positive, set};
 use crate::loader::walk::{Diagnostics, listen};
+use crate::mqtt::FromNats;
 pub(crate) use crate::mqtt::Mqtt;
 use crate::sections::tls;
 
@@ -45,10 +48,63 @@ fn duration(key: &str, value: &Value, f: &mut Diagnostics) -> Option<i64> {
     i64::try_from(ns).ok().filter(|ns| *ns != 0)
 }
 
+/// Reads a whole number between `min` and `max`.
+fn number<T: TryFrom<i64> + PartialOrd + Display>(
+    key: &str,
+    value: &Value,
+    min: T,
+    max: T,
+    f: &mut Diagnostics,
+) -> Option<T> {
+    let number = T::try_from(f.integer(value)?)
+        .ok()
+        .filter(|n| min <= *n && *n <= max);
+    if number.is_none() {
+        f.error(value, format!("{key} must be between {min} and {max}"));
+    }
+    number
+}
+
+/// Reads a duration of whole seconds up to `max`. 0 is none.
+fn seconds<T: TryFrom<u64> + Display>(key: &str, value: &Value, max: T, f: &mut Diagnostics) -> Option<T> {
+    let ns = f.duration(key, value).filter(|ns| *ns > 0)?;
+    let seconds = T::try_from(ns / 1_000_000_000)
+        .ok()
+        .filter(|_| ns >= 1_000_000_000);
+    if seconds.is_none() {
+        f.error(value, format!("{key} must be between 1s and {max}s"));
+    }
+    seconds
+}
+
+fn from_nats_rule(value: &Value, f: &mut Diagnostics) -> FromNats {
+    let (mut rule, mut subject_at) = (FromNats::default(), value);
+    for (name, inner) in f.entries("from_nats", value) {
+        match name.to_lowercase().as_str() {
+            "subject" => (rule.subject, subject_at) = (f.text(inner).unwrap_or_default(), inner),
+            "account" => rule.account = f.text(inner),
+            "qos" => rule.qos = number("qos", inner, 0, 2, f).unwrap_or(0),
+            "retain" => rule.retain = f.flag(inner).unwrap_or(false),
+            _ => f.unknown(name, inner),
+        }
+    }
+    // No topic has these characters, so the subject is an MQTT filter by mistake.
+    if !natterjack_subject::is_valid_subject(rule.subject.as_bytes()) || rule.subject.contains(['#', '+']) {
+        f.error(
+            subject_at,
+            format!(
+                "from_nats needs a NATS subject such as \"cmd.>\", got {:?}",
+                rule.subject
+            ),
+        );
+    }
+    rule
+}
+
 pub(crate) static BLOCK: Section<Mqtt> = Section {
     title: "mqtt",
     place: "mqtt { … }",
-    about: "Serves clients that speak MQTT 3.1.1. Needs JetStream. [MQTT](mqtt.md) has a set-up to copy.",
+    about: "Serves clients that speak MQTT 3.1.1 or 5. Needs JetStream. [MQTT](mqtt.md) has a set-up to copy.",
     keys: &[
         Key {
             names: &["listen"],
@@ -112,7 +168,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "30s",
             example: "\"10s\"",
             reload: Reload::Live,
-            about: "Time after which a message with QoS 1 or 2 is sent again to a client that has not acknowledged it.",
+            about: "Time after which a message with QoS 1 or 2 is sent again to an MQTT 3.1.1 client that has not acknowledged it.",
             read: |key, value, mqtt, f| set(&mut mqtt.ack_wait_ns, duration(key, value, f)),
         },
         Key {
@@ -120,8 +176,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "1024",
             example: "100",
             reload: Reload::Live,
-            about: "Maximum unacknowledged QoS 1 and 2 messages per client. This value times the client's QoS 1 and 2 \
-                    subscriptions may not exceed 65,535.",
+            about: "Maximum unacknowledged QoS 1 and 2 messages per client.",
             read: |_, value, mqtt, f| {
                 let Some(n) = f.integer(value) else { return };
                 match u16::try_from(n) {
@@ -201,6 +256,72 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             reload: Reload::Live,
             about: "Downgrades QoS 2 subscriptions to QoS 1.",
             read: |_, value, mqtt, f| mqtt.downgrade_qos2_subscribe = f.flag(value).unwrap_or(false),
+        },
+        Key {
+            names: &["max_session_expiry"],
+            default: "0s",
+            example: "\"720h\"",
+            reload: Reload::Live,
+            about: "Longest time that a session outlives its connection, also in MQTT 3.1.1; 0 is unlimited.",
+            read: |key, value, mqtt, f| mqtt.max_session_expiry_s = seconds(key, value, u32::MAX, f),
+        },
+        Key {
+            names: &["max_keep_alive"],
+            default: "0s",
+            example: "\"60s\"",
+            reload: Reload::Live,
+            about: "Keep Alive for MQTT 5 clients that ask for a longer one, or for none; 0 is unlimited.",
+            read: |key, value, mqtt, f| mqtt.max_keep_alive_s = seconds(key, value, u16::MAX, f),
+        },
+        Key {
+            names: &["receive_maximum"],
+            default: "1024",
+            example: "100",
+            reload: Reload::Live,
+            about: "Maximum unacknowledged QoS 1 and 2 messages from an MQTT 5 client.",
+            read: |key, value, mqtt, f| set(&mut mqtt.receive_maximum, number(key, value, 1, u16::MAX, f)),
+        },
+        Key {
+            names: &["topic_alias_maximum"],
+            default: "64",
+            example: "0",
+            reload: Reload::Live,
+            about: "Maximum topic aliases of an MQTT 5 client. The server sends none.",
+            read: |key, value, mqtt, f| {
+                set(&mut mqtt.topic_alias_maximum, number(key, value, 0, u16::MAX, f))
+            },
+        },
+        Key {
+            names: &["max_queued_messages"],
+            default: "0",
+            example: "10000",
+            reload: Reload::Live,
+            about: "Maximum messages that wait for a session without a connection. The oldest are dropped; 0 is unlimited.",
+            read: |key, value, mqtt, f| {
+                mqtt.max_queued_messages = positive(number(key, value, 0, u64::from(u32::MAX), f))
+            },
+        },
+        Key {
+            names: &["ordered_groups"],
+            default: "[]",
+            example: "[workers]",
+            reload: Reload::Live,
+            about: "Names of the shared groups that keep the order of each topic.",
+            read: |key, value, mqtt, f| mqtt.ordered_groups = f.texts(key, value),
+        },
+        Key {
+            names: &["from_nats"],
+            default: "[]",
+            example: "[ { subject: \"cmd.>\", qos: 1, retain: true } ]",
+            reload: Reload::Live,
+            about: "Gives the messages of NATS clients a QoS, or retains them. The first entry that matches applies; `account` limits one to an account.",
+            read: |_, value, mqtt, f| {
+                let rules = match &value.kind {
+                    Kind::List(items) => &items[..],
+                    _ => std::slice::from_ref(value),
+                };
+                mqtt.from_nats = rules.iter().map(|rule| from_nats_rule(rule, f)).collect();
+            },
         },
     ],
 };

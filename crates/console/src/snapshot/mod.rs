@@ -4,6 +4,7 @@ mod capacity;
 mod consumers;
 mod findings;
 mod history;
+mod mqtt;
 mod servers;
 mod streams;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub struct Snapshot {
     pub(crate) consumers: Vec<ConsumerRow>,
     pub(crate) closed_clients: Vec<ClientRow>,
     pub(crate) capacity: Vec<UsageRow>,
+    pub(crate) mqtt: Vec<mqtt::MqttRow>,
     pub(crate) findings: Vec<Group>,
     /// Messages per second from clients, to clients, and into streams.
     pub(crate) history: History,
@@ -69,6 +71,7 @@ impl Snapshot {
             clients: servers::clients(reports),
             closed_clients: servers::closed_clients(reports),
             capacity: capacity::rows(reports),
+            mqtt: mqtt::rows(reports, &consumers),
             streams,
             consumers,
             ..Self::default()

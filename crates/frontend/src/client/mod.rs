@@ -8,6 +8,7 @@ mod cost_tests;
 pub(crate) mod handshake;
 mod limits;
 pub(crate) mod login;
+pub mod mqtt_login;
 mod publish;
 mod pulls;
 mod read;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use natterjack_auth::Verdict;
 use natterjack_auth::access::{Action, decide};
+use natterjack_broker::mqtt::from_nats;
 use natterjack_broker::router::dispatcher::Mapped;
 use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::router::no_responders::send_no_responders;
@@ -76,7 +77,7 @@ impl Session {
         {
             self.pulls.record(message.subject, reply);
         }
-        let delivered = self.dispatcher.route(&message);
+        let delivered = from_nats::route(&mut self.dispatcher, &self.config.mqtt, &message);
         let trace = self.dispatcher.trace.take();
         if !delivered
             && self.connect.no_responders

@@ -112,15 +112,15 @@ impl Session {
 
     /// Queues protocol bytes for the client.
     pub(super) fn send(&mut self, bytes: &[u8]) {
-        if self.conn.is_mqtt() {
-            return self.send_to_mqtt_client(bytes);
-        }
         if log::is_trace_enabled()
             && let Some(text) = log_text::sent(bytes)
         {
             natterjack_net::trace!("{} - ->> [{text}]", self.conn.label());
         }
-        if self.conn.outbound.queue_protocol(bytes) == natterjack_net::socket::write::Queued::Claimed {
+        // An MQTT client learns of errors from its own task.
+        if !self.conn.is_mqtt()
+            && self.conn.outbound.queue_protocol(bytes) == natterjack_net::socket::write::Queued::Claimed
+        {
             let conn = Arc::clone(&self.conn);
             self.dispatcher.schedule_flush(&conn);
         }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use natterjack_broker::account::Account;
-use natterjack_broker::hooks::{JetStreamHooks, ReplicatedStream};
+use natterjack_broker::hooks::{JetStreamHooks, LedStream, ReplicatedStream};
 use natterjack_jetstream::meta::{Assigned, Registry};
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_subject::is_subset;
 
 use crate::JetStream;
@@ -68,6 +69,23 @@ impl JetStreamHooks for JetStream {
         let stream = streams.iter().find(|s| s.config.subjects.iter().any(matches))?;
         let is_replicated = meta.read(|registry| can_fail_over(registry, stream));
         is_replicated.then(|| replicated(stream))
+    }
+
+    fn led_stream(&self, account: &str, name: &str) -> Option<LedStream> {
+        let stream = self
+            .account(account)?
+            .stream(name)
+            .filter(|stream| stream.is_leader())?;
+        let config = stream.config();
+        (!is_incoming(&config)).then(|| LedStream {
+            created: stream.created,
+            last_sequence: stream.state.lock().last_seq,
+            allows_direct: config.allow_direct,
+        })
+    }
+
+    fn has_servers_before_mqtt5(&self) -> bool {
+        self.host.server_before(natterjack_cluster::LEVEL_MQTT5).is_some()
     }
 
     fn expects_leader(&self, group: u64) -> bool {

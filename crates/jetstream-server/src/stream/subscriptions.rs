@@ -14,6 +14,7 @@ use natterjack_broker::router::sub::{Service, Sub, SubRef, Target};
 use natterjack_jetstream::{Effects as _, has_api_level};
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::extensions::incoming::is_incoming;
+use natterjack_jsapi::extensions::mqtt;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_net::mailbox::ByteReservation;
 use natterjack_subject::sublist::MatchSet;
@@ -66,7 +67,10 @@ impl Service for IngestService {
     }
 
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
-        publish(&self.0, message, dispatcher);
+        let reply = message
+            .reply
+            .filter(|reply| !reply.starts_with(mqtt::REPLY_PREFIX.as_bytes()));
+        publish(&self.0, &Routed { reply, ..*message }, dispatcher);
         true
     }
 
@@ -242,7 +246,10 @@ pub(crate) fn update(stream: &Arc<Stream>, account: &Account) {
         follower_subs(stream)
     };
     let config = stream.config();
-    let is_current = stream.is_leader() || !stream.is_lagging.load(Ordering::Relaxed);
+    // A new MQTT subscription must find every retained message that was acknowledged.
+    let may_follower_answer =
+        !stream.is_lagging.load(Ordering::Relaxed) && !mqtt::is_own_stream(&stream.name);
+    let is_current = stream.is_leader() || may_follower_answer;
     if config.allow_direct && is_current && !is_incoming(&config) {
         desired.extend(direct_get_subs(stream, &stream.name, false));
     }

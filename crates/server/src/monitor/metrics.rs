@@ -4,6 +4,7 @@
 mod cluster;
 mod exporter;
 mod findings;
+mod mqtt;
 mod streams;
 mod text;
 
@@ -60,6 +61,7 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
     page.exporter_prefix = exporter_prefix(query)?;
     put_process(&mut page, &server.broker);
     put_server(&mut page, &server.broker);
+    mqtt::put(&mut page, server);
     findings::put(&mut page, server, consumers).await;
     if let Some(jetstream) = server.jetstream() {
         let availability = jetstream.availability();

@@ -31,6 +31,7 @@ use crate::link::remote::{self, log_closed};
 use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, to_routed, unquoted};
 use crate::login::limits::{UserLimits, max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
+use crate::mqtt::from_nats::store_forwarded;
 use crate::router::dispatcher::{Dispatcher, Mapped};
 use crate::router::message::{Role, Via};
 use crate::router::request_info::with_own_account;
@@ -414,6 +415,9 @@ impl Task {
         };
         self.dispatcher
             .route_inbound(Link::Leaf(&self.leaf), subject, to, &routed);
+        if *to != *subject {
+            store_forwarded(&mut self.dispatcher, to, &routed);
+        }
         Ok(())
     }
 

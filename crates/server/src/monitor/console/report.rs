@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use natterjack_console::exchange::Wanted;
 use natterjack_console::report::{
-    self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, Member, Meta, Replica,
-    Report, STREAMS_MAX, from_page, subset,
+    self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, MQTT_ENTRIES_MAX, Member,
+    Meta, Replica, Report, STREAMS_MAX, from_page, subset,
 };
 use natterjack_findings::capacity;
 use natterjack_findings::server::certificates;
@@ -75,6 +75,13 @@ pub(super) async fn build(server: &Server, wanted: &Wanted) -> Report {
     let query = Query::parse(&format!("limit={CONSUMERS_MAX}"));
     let slow = timeout_at(deadline, slowz::page(server, &query));
     let ((), slow, examination) = tokio::join!(replicas, slow, findingz::examine(server));
+    if let Some(mqtt) = server.mqtt.get() {
+        match timeout_at(deadline, mqtt.list(MQTT_ENTRIES_MAX)).await {
+            Ok(rows) => report.mqtt = rows.iter().map(from_page).collect(),
+            Err(_) => report.is_partial = true,
+        }
+        report.is_partial |= report.mqtt.len() >= MQTT_ENTRIES_MAX;
+    }
     match slow {
         Ok(Ok(page)) => report.slow = from_page(&page),
         _ => report.is_partial = true,

@@ -1,0 +1,392 @@
+//! What the rules need from their surroundings: typed JetStream requests, and the connection of a client.
+
+use std::borrow::Cow;
+use std::fmt::Arguments;
+
+use natterjack_config::mqtt::Mqtt;
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
+use natterjack_mqtt::message::Message;
+use natterjack_mqtt::v5::SubscriptionOptions;
+use natterjack_mqtt::v5::encode::{Control, Outgoing};
+use natterjack_mqtt::{QoS, record};
+use serde::{Deserialize, Serialize};
+
+use crate::record::Owner;
+
+/// One of an account's MQTT streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stream {
+    Sessions,
+    Messages,
+    Incoming,
+    Releases,
+    Retained,
+}
+
+impl Stream {
+    /// In the order of their creation.
+    pub const ALL: [Self; 5] = [
+        Self::Sessions,
+        Self::Messages,
+        Self::Incoming,
+        Self::Releases,
+        Self::Retained,
+    ];
+
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sessions => record::SESSIONS,
+            Self::Messages => record::MESSAGES,
+            Self::Incoming => record::INCOMING,
+            Self::Releases => record::OUTGOING,
+            Self::Retained => record::RETAINED,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredMessage {
+    pub subject: Vec<u8>,
+    pub sequence: u64,
+    pub headers: Vec<u8>,
+    pub payload: Vec<u8>,
+    /// When it was stored, by the wall clock.
+    pub time_ms: u64,
+}
+
+/// A message from a consumer.
+#[derive(Debug, Clone)]
+pub struct Delivery {
+    pub message: StoredMessage,
+    /// The subject that acknowledges it.
+    pub ack: Box<[u8]>,
+    pub is_redelivery: bool,
+    pub consumer_sequence: u64,
+}
+
+/// A request to JetStream, or to the MQTT side of a server.
+#[derive(Debug, Clone, Copy)]
+pub enum Request<'a> {
+    /// Publishes to a stream. Answered with [`Reply::Sequence`].
+    Store {
+        subject: &'a [u8],
+        headers: &'a [u8],
+        payload: &'a [u8],
+    },
+    /// Reads the last message of a subject. Like the next two, it is answered with [`Reply::Messages`].
+    Last {
+        stream: Stream,
+        subject: &'a str,
+    },
+    /// Reads the first matching message at or after `from`.
+    Next {
+        stream: Stream,
+        filter: &'a str,
+        from: u64,
+    },
+    /// The same for many messages, by a direct get.
+    Batch {
+        stream: Stream,
+        filter: &'a str,
+        from: u64,
+    },
+    DeleteMessage {
+        stream: Stream,
+        sequence: u64,
+    },
+    /// Deletes the matching messages up to the sequence `last`.
+    Purge {
+        stream: Stream,
+        filter: &'a str,
+        last: u64,
+    },
+    /// Answered with [`Reply::Sequence`].
+    LastSequence(Stream),
+    /// Creates or updates a consumer. Like the next two, it is answered with [`Reply::Consumers`].
+    PutConsumer {
+        stream: Stream,
+        config: &'a ConsumerConfig,
+        must_exist: bool,
+    },
+    ConsumerInfo {
+        stream: Stream,
+        name: &'a str,
+    },
+    /// Reads a page of the consumers of [`Stream::Messages`].
+    ListConsumers {
+        offset: usize,
+    },
+    DeleteConsumer {
+        stream: Stream,
+        name: &'a str,
+    },
+    /// An ack that is answered once it is durable.
+    Ack(&'a [u8]),
+    /// Asks `server` to close its connection of a client, and to answer once the session is free.
+    Evict {
+        server: &'a str,
+        client_id: &'a str,
+    },
+    /// Asks `server` which of these hashes of client ids are connected to it. Answered with [`Reply::Connected`].
+    Connected {
+        server: &'a str,
+        hashes: &'a [&'a str],
+    },
+    /// Asks the account's sweeper to read the new session records, and to delete the groups without members.
+    PruneGroups,
+}
+
+#[derive(Debug, Clone)]
+pub enum Reply {
+    Done,
+    Sequence(u64),
+    /// The stream has dropped the message for its id, and has the first at this sequence.
+    Duplicate(u64),
+    Messages {
+        messages: Vec<StoredMessage>,
+        has_more: bool,
+    },
+    Consumers(Vec<ConsumerInfo>),
+    Connected(Vec<String>),
+}
+
+impl Reply {
+    #[must_use]
+    pub const fn sequence(&self) -> u64 {
+        if let Self::Sequence(sequence) | Self::Duplicate(sequence) = self {
+            *sequence
+        } else {
+            0
+        }
+    }
+
+    #[must_use]
+    pub fn into_message(self) -> Option<StoredMessage> {
+        self.into_batch().0.pop()
+    }
+
+    /// The messages, and whether more may follow.
+    #[must_use]
+    pub fn into_batch(self) -> (Vec<StoredMessage>, bool) {
+        match self {
+            Self::Messages { messages, has_more } => (messages, has_more),
+            _ => (Vec::new(), false),
+        }
+    }
+
+    #[must_use]
+    pub fn into_consumers(self) -> Vec<ConsumerInfo> {
+        if let Self::Consumers(consumers) = self {
+            consumers
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+/// The number of messages that a consumer has yet to have acknowledged.
+pub(crate) const fn backlog(info: &ConsumerInfo) -> u64 {
+    info.num_pending.saturating_add_signed(info.num_ack_pending)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// No answer, or a temporary error. The request may have taken effect.
+    Unavailable,
+    NoStream,
+    /// No such consumer, or no such message to delete.
+    NotFound,
+    /// Another writer was first.
+    Conflict,
+    /// A limit of the account or the server is reached.
+    Full,
+    Refused,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct Failure {
+    pub kind: FailureKind,
+    pub text: String,
+}
+
+impl Failure {
+    pub fn new(kind: FailureKind, text: impl Into<String>) -> Self {
+        Self {
+            kind,
+            text: text.into(),
+        }
+    }
+
+    #[must_use]
+    pub fn timeout() -> Self {
+        Self::new(FailureKind::Unavailable, "timeout")
+    }
+}
+
+pub type Response = Result<Reply, Failure>;
+
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// The response to the request with this id.
+    Response(u64, Response),
+    /// A message for the listener with this tag.
+    Delivery(u32, Box<Delivery>),
+    /// A pull has ended. `unused` is the rest of its batch if it has expired, and `None` after an error.
+    PullEnded { tag: u32, unused: Option<usize> },
+    /// A record of the session is being stored with this epoch, which is 0 from an earlier version.
+    Claimed(u64),
+    /// The session's record or consumers may be gone.
+    Verify,
+    /// A consumer whose name begins like the session's is gone.
+    ConsumerDeleted(String),
+}
+
+/// What is counted for the metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Counter {
+    WillsPublished,
+    SessionsExpired,
+    /// Dropped by `max_queued_messages`.
+    DroppedFromQueue,
+    /// Not sent because they exceed the client's Maximum Packet Size.
+    DroppedTooLarge,
+}
+
+/// How a message is routed to subscribers.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Routing<'a> {
+    /// Whether the sender's permissions do not cover the subject, so that it must reach no API.
+    pub is_restricted: bool,
+    pub reply: Option<&'a [u8]>,
+}
+
+/// One task's access to the clock, the router and the JetStream of an account.
+pub trait Backend {
+    /// Monotonic time.
+    fn now_ms(&self) -> u64;
+    fn wall_ms(&self) -> u64;
+    /// A random name that is a valid token and consumer name.
+    fn unique_name(&mut self) -> String;
+    fn settings(&self) -> &Mqtt;
+    /// Hash of this server's name.
+    fn origin(&self) -> &str;
+    fn session_prefix(&self) -> &str;
+    fn warn(&self, text: Arguments<'_>);
+    fn count(&self, counter: Counter);
+
+    /// Sends a request, whose response arrives as an event. Returns its id, or `None` if nobody listens.
+    fn send(&mut self, request: &Request<'_>) -> Option<u64>;
+    /// Sends a request and waits for its response, while other events are queued. Repeats it while JetStream is
+    /// unavailable, up to the API timeout.
+    async fn call(&mut self, request: &Request<'_>) -> Response;
+    /// Creates the streams that are missing.
+    async fn restore_streams(&mut self) -> Result<(), Failure>;
+    fn next_event(&mut self) -> Option<Event>;
+    /// Waits for an event, at most until `deadline_ms`.
+    async fn wait(&mut self, deadline_ms: u64);
+
+    /// Receives the deliveries on `subject` as events with `tag`.
+    fn listen(&mut self, subject: &str, tag: u32);
+    fn unlisten(&mut self, subject: &str);
+    /// Acknowledges a delivery, or with a `body` answers it in another way.
+    fn answer(&mut self, ack: &[u8], body: &[u8]);
+
+    fn route(&mut self, message: &Message<'_>, routing: Routing<'_>);
+    /// Schedules the removal of the deletion marker on `subject` from the retained messages.
+    fn remove_marker_later(&mut self, subject: &[u8]);
+
+    fn api_timeout_ms(&self) -> u64 {
+        self.settings().api_timeout_ns.unsigned_abs().div_ceil(1_000_000)
+    }
+}
+
+/// The answer to a client that wants to publish.
+#[derive(Debug)]
+pub enum Grant<'a> {
+    /// On `subject`, which is the result of the account's mappings.
+    Allowed {
+        subject: Cow<'a, [u8]>,
+        is_restricted: bool,
+    },
+    /// A mapping discards the message.
+    Dropped,
+    Denied,
+}
+
+/// What a client's permissions say about a subject or filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    Allowed,
+    /// Some matching subjects are denied.
+    Filtered,
+    Denied,
+}
+
+/// A subscription to routed messages.
+#[derive(Debug, Clone, Copy)]
+pub struct Live<'a> {
+    /// Identifies it within the connection.
+    pub sid: &'a str,
+    pub subject: &'a str,
+    /// The name of its shared group.
+    pub group: Option<&'a str>,
+    pub options: SubscriptionOptions,
+    /// If not 0, the topics on which it sees a newly retained message are recorded under this number.
+    pub watch: u32,
+}
+
+/// The outcome of sending a message to the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sent {
+    Queued,
+    TooLarge,
+    /// The subscription has seen a newer retained message on the topic.
+    Replaced,
+}
+
+/// The connection of a client that has logged in.
+pub trait Client: Backend {
+    /// The user, as the owner of a session.
+    fn owner(&self) -> Option<Owner>;
+    fn max_payload(&self) -> usize;
+    /// Whether a server of the cluster runs a version that needs a consumer for each filter.
+    fn has_older_servers(&self) -> bool;
+    /// Maps `subject` and checks the permission to publish on it. Logs a violation.
+    fn authorize<'a>(&mut self, subject: &'a [u8]) -> Grant<'a>;
+    /// Checks only the permission, for a subject that is already mapped.
+    fn may_publish(&self, subject: &[u8]) -> bool;
+    fn access(&self, filter: &[u8]) -> Access;
+    /// Whether the client may use the consumers that a subscription with `qos` needs.
+    fn may_consume(&self, qos: QoS) -> bool;
+    fn may_receive(&self, subject: &[u8]) -> bool;
+
+    fn reply(&mut self, packet: &Control);
+    /// Sends a PUBLISH. A retained message passes the `watch` of its subscription, and any other 0.
+    fn deliver(&mut self, message: &Outgoing<'_>, payload: &[u8], watch: u32) -> Sent;
+    /// Whether the connection has a backlog, so that further messages should wait.
+    fn is_slow(&self) -> bool;
+
+    /// Adds or updates a subscription. The error is a reason code.
+    fn subscribe(&mut self, live: &Live<'_>) -> Result<(), u8>;
+    fn unsubscribe(&mut self, sid: &str);
+    /// Starts or stops holding back routed messages, so that retained ones go first.
+    fn hold_live(&mut self, is_held: bool);
+    /// Ends the watches up to the number `last`.
+    fn end_watches(&mut self, last: u32);
+    /// Returns a reply subject whose messages go to this client on `subject`, with the other two values.
+    fn expect_answer(
+        &mut self,
+        subject: Vec<u8>,
+        correlation: Option<&[u8]>,
+        subscription_ids: Vec<u32>,
+    ) -> Vec<u8>;
+
+    /// Asks the consumer of a group for `batch` messages within `expires_ms`. Returns how many it has asked
+    /// for, which is 0 if nobody listens.
+    fn pull(&mut self, consumer: &str, inbox: &str, batch: usize, expires_ms: u64) -> usize;
+    /// Tells the consumer of a group to hand the messages of `inbox` to other members.
+    fn leave_group(&mut self, consumer: &str, inbox: &str);
+}

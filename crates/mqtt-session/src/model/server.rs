@@ -1,0 +1,487 @@
+//! The servers: their links to JetStream, which keep the order but lose things, and their tasks.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Arguments;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use natterjack_config::mqtt::Mqtt;
+use natterjack_mqtt::message::Message;
+use natterjack_mqtt::v5::Decoder;
+use natterjack_mqtt::v5::encode::{Control, Outgoing, Terms};
+use natterjack_mqtt::{Packet, QoS, Step};
+
+use super::device::ToDevice;
+use super::jetstream::{JetStream, Operation};
+use super::{Phase, Shared, World};
+use crate::host::{
+    Access, Backend, Client, Counter, Event, Failure, Grant, Live, Reply, Request, Response, Routing, Sent,
+};
+use crate::record::{Claim, Owner, hash};
+use crate::sweep::{CHECK_INTERVAL_MS, Sweeper};
+use crate::{End, Session};
+
+#[derive(Default)]
+pub(super) struct Server {
+    /// Requests on their way, each with its task and id.
+    uplink: VecDeque<(usize, u64, Operation)>,
+    downlink: VecDeque<(usize, Event)>,
+    inboxes: BTreeMap<usize, VecDeque<Event>>,
+    /// Task and tag by subject, and whether a delivery has arrived.
+    listeners: BTreeMap<String, (usize, u32, bool)>,
+    /// Task and socket by the hash of the client id.
+    holders: BTreeMap<String, (usize, usize)>,
+}
+
+impl World {
+    pub(super) fn crash(&mut self, server: usize) {
+        let mut uplink = std::mem::take(&mut self.servers[server]).uplink;
+        uplink.truncate(self.random.below(uplink.len() + 1));
+        self.servers[server].uplink = uplink;
+        for socket in self
+            .sockets
+            .iter_mut()
+            .filter(|socket| socket.server == server && !socket.is_finished)
+        {
+            (socket.is_closed, socket.was_cut_off, socket.is_finished) = (true, true, true);
+        }
+    }
+
+    pub(super) fn run_network(&mut self) {
+        self.jetstream.now_ms = self.now_ms;
+        let is_faulty = self.phase == Phase::Faults;
+        for server in &mut self.servers {
+            while !self.random.one_in(3)
+                && let Some((task, id, operation)) = server.uplink.pop_front()
+            {
+                let response = operation(&mut self.jetstream)
+                    .filter(|_| id > 0 && !(is_faulty && self.random.one_in(500)));
+                server
+                    .downlink
+                    .extend(response.map(|response| (task, Event::Response(id, response))));
+            }
+            while !self.random.one_in(3)
+                && let Some((task, event)) = server.downlink.pop_front()
+            {
+                server.inboxes.entry(task).or_default().push_back(event);
+            }
+        }
+        let has_interest = |subject: &str| {
+            self.servers
+                .iter()
+                .any(|server| server.listeners.contains_key(subject))
+        };
+        for (subject, delivery) in self.jetstream.deliveries(has_interest) {
+            for server in &mut self.servers {
+                let Some((task, tag, has_delivered)) = server.listeners.get_mut(&subject) else {
+                    continue;
+                };
+                // A session cannot notice the loss of its first delivery, which then comes late.
+                if !(std::mem::replace(has_delivered, true) && is_faulty && self.random.one_in(200)) {
+                    server
+                        .downlink
+                        .push_back((*task, Event::Delivery(*tag, Box::new(delivery.clone()))));
+                }
+            }
+        }
+    }
+}
+
+pub(super) struct Host {
+    world: Shared,
+    server: usize,
+    task: usize,
+    socket: Option<usize>,
+    origin: String,
+    settings: Mqtt,
+    last_request: u64,
+}
+
+/// Lets the other tasks and the network take a step.
+async fn pause() {
+    let mut has_paused = false;
+    poll_fn(|_| {
+        if std::mem::replace(&mut has_paused, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+}
+
+impl Host {
+    pub(super) fn new(world: &Shared, server: usize, socket: Option<usize>) -> Self {
+        let mut settings = Mqtt::default();
+        (settings.ack_wait_ns, settings.max_ack_pending) = (6_000_000_000, 8);
+        world.borrow_mut().last_name += 1;
+        let task = world.borrow().last_name;
+        Self {
+            world: Rc::clone(world),
+            server,
+            task,
+            socket,
+            origin: server.to_string(),
+            settings,
+            last_request: 0,
+        }
+    }
+
+    fn own<T>(&self, act: impl FnOnce(&mut Server) -> T) -> T {
+        act(&mut self.world.borrow_mut().servers[self.server])
+    }
+
+    fn socket<T>(&self, act: impl FnOnce(&mut super::Socket) -> T) -> T {
+        act(&mut self.world.borrow_mut().sockets[self.socket.unwrap()])
+    }
+
+    fn transmit(&self, id: u64, request: &Request<'_>) {
+        let mut world = self.world.borrow_mut();
+        if let Request::Store { subject, payload, .. } = request
+            && let Some(claim) = Claim::parse(payload).filter(|_| subject.starts_with(b"$MQTT.sess."))
+        {
+            for server in &mut world.servers {
+                let holder = server.holders.get(&hash(&claim.id));
+                server
+                    .downlink
+                    .extend(holder.map(|(task, _)| (*task, Event::Claimed(claim.epoch))));
+            }
+        }
+        match request {
+            Request::PruneGroups => world.pruning.push((self.server, self.task, id)),
+            _ => world.servers[self.server]
+                .uplink
+                .push_back((self.task, id, JetStream::operation(request))),
+        }
+    }
+
+    fn notify(&self, run: impl FnOnce(&mut JetStream) + 'static) {
+        let operation: Operation = Box::new(|jetstream| {
+            run(jetstream);
+            None
+        });
+        self.own(|server| server.uplink.push_back((self.task, 0, operation)));
+    }
+
+    /// Closes the connection of a client on `server`, and waits until it has released its session.
+    async fn evict(&self, server: usize, id_hash: &str) {
+        loop {
+            let Some((_, socket)) = self.world.borrow().servers[server].holders.get(id_hash).copied() else {
+                return;
+            };
+            self.world.borrow_mut().sockets[socket].is_evicted = true;
+            pause().await;
+        }
+    }
+
+    /// Answers a request to a server, except for an eviction that reaches it.
+    fn call_server(&self, request: &Request<'_>) -> Option<Response> {
+        let (Request::Evict { server, .. } | Request::Connected { server, .. }) = request else {
+            return None;
+        };
+        let server: usize = server.parse().unwrap();
+        let world = &mut *self.world.borrow_mut();
+        let is_unreachable = world.phase == Phase::Faults && world.random.one_in(4);
+        let holders = &world.servers[server].holders;
+        match *request {
+            Request::Connected { .. } if is_unreachable => Some(Err(Failure::timeout())),
+            Request::Connected { hashes, .. } => {
+                let connected = hashes.iter().filter(|hash| holders.contains_key(**hash));
+                Some(Ok(Reply::Connected(
+                    connected.map(|hash| (*hash).to_owned()).collect(),
+                )))
+            }
+            Request::Evict { client_id, .. } if is_unreachable => {
+                if let Some((_, socket)) = holders.get(&hash(client_id)).copied() {
+                    world.sockets[socket].was_cut_off = true;
+                }
+                Some(Err(Failure::timeout()))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Backend for Host {
+    fn now_ms(&self) -> u64 {
+        self.world.borrow().now_ms
+    }
+
+    /// The clocks of the servers differ.
+    fn wall_ms(&self) -> u64 {
+        self.now_ms() + 400 * self.server as u64
+    }
+
+    fn unique_name(&mut self) -> String {
+        self.world.borrow_mut().last_name += 1;
+        format!("n{}", self.world.borrow().last_name)
+    }
+
+    fn settings(&self) -> &Mqtt {
+        &self.settings
+    }
+
+    fn origin(&self) -> &str {
+        &self.origin
+    }
+
+    fn session_prefix(&self) -> &str {
+        "$MQTT.sess."
+    }
+
+    fn warn(&self, _: Arguments<'_>) {}
+
+    fn count(&self, _: Counter) {}
+
+    fn send(&mut self, request: &Request<'_>) -> Option<u64> {
+        self.last_request += 1;
+        self.transmit(self.last_request, request);
+        Some(self.last_request)
+    }
+
+    async fn call(&mut self, request: &Request<'_>) -> Response {
+        if let Some(response) = self.call_server(request) {
+            return response;
+        }
+        if let Request::Evict { server, client_id } = request {
+            self.evict(server.parse().unwrap(), &hash(client_id)).await;
+            return Ok(Reply::Done);
+        }
+        self.last_request += 1;
+        let is_response = |event: &Event| matches!(event, Event::Response(id, _) if *id == self.last_request);
+        for _ in 0..5 {
+            self.transmit(self.last_request, request);
+            let resend_ms = self.now_ms() + 1_000;
+            while self.now_ms() < resend_ms {
+                pause().await;
+                let take = |inbox: &mut VecDeque<Event>| inbox.remove(inbox.iter().position(is_response)?);
+                if let Some(Event::Response(_, response)) =
+                    self.own(|server| take(server.inboxes.get_mut(&self.task)?))
+                {
+                    return response;
+                }
+            }
+        }
+        Err(Failure::timeout())
+    }
+
+    async fn restore_streams(&mut self) -> Result<(), Failure> {
+        panic!("no stream is deleted")
+    }
+
+    fn next_event(&mut self) -> Option<Event> {
+        self.own(|server| server.inboxes.get_mut(&self.task)?.pop_front())
+    }
+
+    async fn wait(&mut self, _: u64) {
+        pause().await;
+    }
+
+    fn listen(&mut self, subject: &str, tag: u32) {
+        self.own(|server| {
+            server
+                .listeners
+                .insert(subject.to_owned(), (self.task, tag, false))
+        });
+    }
+
+    fn unlisten(&mut self, subject: &str) {
+        self.own(|server| server.listeners.remove(subject));
+    }
+
+    fn answer(&mut self, ack: &[u8], body: &[u8]) {
+        let (ack, body) = (ack.to_vec(), body.to_vec());
+        self.notify(move |jetstream| drop(jetstream.answer(&ack, &body)));
+    }
+
+    fn route(&mut self, message: &Message<'_>, _: Routing<'_>) {
+        *self
+            .world
+            .borrow_mut()
+            .routed
+            .entry(message.payload.to_vec())
+            .or_default() += 1;
+    }
+
+    fn remove_marker_later(&mut self, _: &[u8]) {
+        panic!("no retained message is deleted")
+    }
+}
+
+/// Routed messages and permissions are the broker's business, and not part of the model.
+impl Client for Host {
+    fn owner(&self) -> Option<Owner> {
+        None
+    }
+
+    fn max_payload(&self) -> usize {
+        1024
+    }
+
+    fn has_older_servers(&self) -> bool {
+        false
+    }
+
+    fn authorize<'a>(&mut self, subject: &'a [u8]) -> Grant<'a> {
+        Grant::Allowed {
+            subject: Cow::Borrowed(subject),
+            is_restricted: false,
+        }
+    }
+
+    fn may_publish(&self, _: &[u8]) -> bool {
+        true
+    }
+
+    fn access(&self, _: &[u8]) -> Access {
+        Access::Allowed
+    }
+
+    fn may_consume(&self, _: QoS) -> bool {
+        true
+    }
+
+    fn may_receive(&self, _: &[u8]) -> bool {
+        true
+    }
+
+    fn reply(&mut self, packet: &Control) {
+        self.socket(|socket| {
+            socket.is_accepted |= matches!(packet, Control::Accept(_));
+            socket.to_device.push_back(ToDevice::Control(packet.clone()));
+        });
+    }
+
+    fn deliver(&mut self, message: &Outgoing<'_>, payload: &[u8], _: u32) -> Sent {
+        self.socket(|socket| {
+            socket
+                .to_device
+                .push_back(ToDevice::Publish(message.delivery, payload.to_vec()))
+        });
+        Sent::Queued
+    }
+
+    fn is_slow(&self) -> bool {
+        self.socket(|socket| socket.to_device.len() > 16)
+    }
+
+    fn subscribe(&mut self, _: &Live<'_>) -> Result<(), u8> {
+        Ok(())
+    }
+
+    fn unsubscribe(&mut self, _: &str) {}
+
+    fn hold_live(&mut self, _: bool) {}
+
+    fn end_watches(&mut self, _: u32) {}
+
+    fn expect_answer(&mut self, _: Vec<u8>, _: Option<&[u8]>, _: Vec<u32>) -> Vec<u8> {
+        panic!("no device sends a request")
+    }
+
+    fn pull(&mut self, consumer: &str, inbox: &str, batch: usize, expires_ms: u64) -> usize {
+        let (consumer, inbox) = (consumer.to_owned(), inbox.to_owned());
+        self.notify(move |jetstream| jetstream.pull(&consumer, inbox, batch, expires_ms));
+        batch
+    }
+
+    fn leave_group(&mut self, consumer: &str, inbox: &str) {
+        self.pull(consumer, inbox, 0, 0);
+    }
+}
+
+/// The task of a connection.
+pub(super) async fn serve(mut host: Host) {
+    let (mut decoder, bytes) = (
+        Decoder::default(),
+        host.socket(|socket| socket.to_server.pop_front().unwrap()),
+    );
+    let Ok(Step::Packet {
+        packet: Packet::Connect(connect),
+        ..
+    }) = decoder.decode(&bytes, 1024)
+    else {
+        panic!("no CONNECT")
+    };
+    let id_hash = hash(connect.id);
+    host.evict(host.server, &id_hash).await;
+    host.own(|server| {
+        server
+            .holders
+            .insert(id_hash.clone(), (host.task, host.socket.unwrap()))
+    });
+    if let Ok(mut session) = Session::open(
+        &mut host,
+        &connect,
+        &decoder.extras,
+        decoder.version(),
+        Terms::default(),
+    )
+    .await
+    {
+        let end = run(&mut host, &mut session, &mut decoder).await.err();
+        host.socket(|socket| (socket.is_closed, socket.has_left) = (true, end == Some(End::Left)));
+        session.close(&mut host, end == Some(End::Superseded)).await;
+    }
+    host.socket(|socket| (socket.is_closed, socket.is_finished) = (true, true));
+    host.own(|server| server.holders.remove(&id_hash));
+}
+
+/// Advances the session only where the real task would, so that a missing deadline shows.
+async fn run(host: &mut Host, session: &mut Session, decoder: &mut Decoder) -> Result<(), End> {
+    session.resume(host).await?;
+    let mut is_due = true;
+    loop {
+        while let Some(bytes) = host.socket(|socket| socket.to_server.pop_front()) {
+            let Ok(Step::Packet { packet, .. }) = decoder.decode(&bytes, 1024) else {
+                panic!("{bytes:?} do not parse")
+            };
+            session.on_packet(host, packet, &decoder.extras).await?;
+            is_due = true;
+        }
+        if host.socket(|socket| socket.is_closed || socket.is_evicted) {
+            return Ok(());
+        }
+        let has_event = host.own(|server| {
+            server
+                .inboxes
+                .get(&host.task)
+                .is_some_and(|inbox| !inbox.is_empty())
+        });
+        if is_due || has_event || session.deadline_ms() <= host.now_ms() {
+            session.advance(host).await?;
+        }
+        is_due = host.is_slow();
+        pause().await;
+    }
+}
+
+pub(super) async fn sweep(mut host: Host) {
+    let (mut sweeper, mut next_check_ms) = (Sweeper::default(), 0);
+    loop {
+        let next_round_ms = host.now_ms() + 500;
+        while host.now_ms() < next_round_ms && host.world.borrow().pruning.is_empty() {
+            pause().await;
+        }
+        let waiting = std::mem::take(&mut host.world.borrow_mut().pruning);
+        if sweeper.refresh(&mut host).await.is_err() || sweeper.prune_groups(&mut host).await.is_err() {
+            continue;
+        }
+        for (server, task, id) in waiting {
+            host.world.borrow_mut().servers[server]
+                .downlink
+                .push_back((task, Event::Response(id, Ok(Reply::Done))));
+        }
+        if host.now_ms() >= next_check_ms {
+            next_check_ms = host.now_ms() + CHECK_INTERVAL_MS;
+            sweeper.check_servers(&mut host, false).await;
+        }
+        for job in sweeper.due(&host, 8) {
+            if job.run(&mut host).await.is_ok() {
+                sweeper.complete(&job);
+            }
+        }
+    }
+}

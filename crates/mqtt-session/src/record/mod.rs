@@ -1,0 +1,388 @@
+//! The stored state of a session, and the steps on it that a connection and the sweeper share.
+//!
+//! Every write is conditional on the sequence of the record that it replaces. A consumer is named in the record before
+//! it is created, and until it is deleted, so whoever loads the record after a crash can finish the change.
+
+mod json;
+
+use natterjack_config::mqtt::Mqtt;
+use natterjack_mqtt::message::{Message, property_lines};
+use natterjack_mqtt::{QoS, record};
+use natterjack_proto::Headers;
+use natterjack_subject::names::name_hash;
+use natterjack_subject::routable::Routable;
+use serde::{Deserialize, Serialize};
+
+use crate::host::{Backend, Counter, Failure, FailureKind, Request, Routing, StoredMessage, Stream};
+use crate::subscriptions::{Key, Subscriptions};
+pub use json::Claim;
+
+/// The Session Expiry Interval of a session that does not expire.
+pub(crate) const NEVER: u32 = u32::MAX;
+/// Header of a message that waits for its PUBREL: [`Record::created`] of its session.
+pub(crate) const SESSION_STAMP: &str = "Nmqtt-Session";
+
+/// The hash of a client id or a server name, as in nats-server.
+#[must_use]
+pub fn hash(name: &str) -> String {
+    name_hash(name, 8)
+}
+
+/// The user that a session belongs to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    pub user: String,
+    /// The user's denied subscribe subjects. Another user with the same list loses the owner nothing by discarding such
+    /// messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub denied: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Will {
+    /// After the account's mappings.
+    pub(crate) subject: String,
+    #[serde(with = "json::base64")]
+    pub(crate) payload: Vec<u8>,
+    pub(crate) qos: u8,
+    pub(crate) retain: bool,
+    /// The properties, as header lines.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) properties: String,
+    #[serde(default, rename = "delay")]
+    pub(crate) delay_s: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<String>,
+}
+
+impl Will {
+    /// Publishes the will, and waits until it is stored. Only a client's own connection passes `false` for
+    /// `is_restricted`: any user with access to the stream may have written a record.
+    pub(crate) async fn publish(
+        &self,
+        backend: &mut impl Backend,
+        id: Option<&str>,
+        is_restricted: bool,
+    ) -> Result<(), Failure> {
+        let subject = self.subject.as_bytes();
+        if !natterjack_subject::routable::is_argument(subject) || subject.starts_with(record::OWN_PREFIX) {
+            return Ok(());
+        }
+        let message = Message {
+            subject,
+            payload: &self.payload,
+            qos: QoS::from_number(self.qos).unwrap_or_default(),
+            retain: self.retain,
+            properties: &property_lines(format!("NATS/1.0\r\n{}", self.properties).as_bytes()),
+            publisher: None,
+            id: id.map(str::as_bytes),
+        };
+        backend.count(Counter::WillsPublished);
+
+        let mut stored = Ok(());
+        if message.retain {
+            let (subject, headers) = &message.retained_copy(backend.origin(), self.user.as_deref());
+            if self.payload.is_empty() {
+                backend.remove_marker_later(subject);
+            }
+            stored = backend
+                .call(&Request::Store {
+                    subject,
+                    headers,
+                    payload: &self.payload,
+                })
+                .await
+                .map(drop);
+        }
+        backend.route(
+            &message,
+            Routing {
+                is_restricted,
+                reply: None,
+            },
+        );
+        if message.qos > QoS::AtMostOnce {
+            let (subject, headers) = &message.queued_copy();
+            backend
+                .call(&Request::Store {
+                    subject,
+                    headers,
+                    payload: &self.payload,
+                })
+                .await?;
+        }
+        stored
+    }
+}
+
+/// What a consumer of a session delivers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// The messages of all its subscriptions.
+    Session,
+    /// Those of one part of a subscription, by name. Earlier versions and nats-server only know this form.
+    Filter(String),
+    /// Its stored PUBRELs.
+    Releases,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Consumer {
+    pub(crate) role: Role,
+    pub(crate) name: String,
+    pub(crate) deliver_subject: String,
+    /// The start sequence, or 0 for new messages. An update can change neither this nor `is_in_memory`.
+    pub(crate) start: u64,
+    pub(crate) is_in_memory: bool,
+}
+
+impl Consumer {
+    pub(crate) fn stream(&self) -> Stream {
+        if self.role == Role::Releases {
+            Stream::Releases
+        } else {
+            Stream::Messages
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) id: String,
+    /// The server of the last connection.
+    pub(crate) origin: String,
+    /// Grows with each connection, and fences the earlier ones. 0 in the records of earlier versions.
+    pub(crate) epoch: u64,
+    /// The epoch of the first connection.
+    pub(crate) created: u64,
+    pub(crate) expiry_s: u32,
+    /// When the connection ended, by the wall clock.
+    pub(crate) left_ms: Option<u64>,
+    pub(crate) will: Option<Box<Will>>,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) consumers: Vec<Consumer>,
+    /// Consumers that are to be deleted.
+    pub(crate) stale: Vec<(Stream, String)>,
+}
+
+/// The configured cap applied to a Session Expiry Interval.
+pub(crate) fn capped_expiry_s(expiry_s: u32, settings: &Mqtt) -> u32 {
+    settings
+        .max_session_expiry_s
+        .map_or(expiry_s, |max| expiry_s.min(max))
+}
+
+/// When a session that was left at `left_ms` ends.
+pub(crate) fn end_ms(left_ms: u64, expiry_s: u32, settings: &Mqtt) -> u64 {
+    match capped_expiry_s(expiry_s, settings) {
+        NEVER => u64::MAX,
+        expiry_s => left_ms.saturating_add(u64::from(expiry_s) * 1000),
+    }
+}
+
+impl Record {
+    pub(crate) fn has_ended(&self, backend: &impl Backend) -> bool {
+        let is_over = |left_ms| end_ms(left_ms, self.expiry_s, backend.settings()) <= backend.wall_ms();
+        self.expiry_s == 0 || self.left_ms.is_some_and(is_over)
+    }
+
+    /// Whether the will is due, given that the connection has ended.
+    pub(crate) fn is_will_due(&self, backend: &impl Backend) -> bool {
+        let waited_ms = self
+            .left_ms
+            .map_or(0, |left_ms| backend.wall_ms().saturating_sub(left_ms));
+        let is_due = |will: &Will| waited_ms >= u64::from(will.delay_s) * 1000 || self.has_ended(backend);
+        self.will.as_deref().is_some_and(is_due)
+    }
+
+    /// Takes the will and publishes it. Its id drops the copy of a server that has crashed after doing the same.
+    pub(crate) async fn publish_will(
+        &mut self,
+        backend: &mut impl Backend,
+        is_restricted: bool,
+    ) -> Result<(), Failure> {
+        let Some(will) = self.will.take() else {
+            return Ok(());
+        };
+        let id = format!("will-{}-{}", hash(&self.id), self.epoch);
+        match will
+            .publish(backend, (self.epoch > 0).then_some(&*id), is_restricted)
+            .await
+        {
+            Err(failure) if failure.kind == FailureKind::Unavailable => Err(failure),
+            Err(failure) => {
+                backend.warn(format_args!(
+                    "Unable to store the will of {:?}: {failure}",
+                    self.id
+                ));
+                Ok(())
+            }
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// The next epoch. The clock keeps it growing across records that were deleted.
+    pub(crate) fn next_epoch(&self, backend: &impl Backend) -> u64 {
+        self.epoch.saturating_add(1).max(backend.wall_ms())
+    }
+
+    /// The keys of the groups whose backlog the session keeps.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &Key> {
+        let has_ended = self.expiry_s == 0 && self.left_ms.is_some();
+        self.subscriptions.queued(true).filter(move |_| !has_ended)
+    }
+
+    /// Marks all consumers for deletion.
+    pub(crate) fn retire_consumers(&mut self) {
+        let consumers = self.consumers.drain(..);
+        self.stale
+            .extend(consumers.map(|consumer| (consumer.stream(), consumer.name)));
+    }
+
+    pub(crate) async fn delete_stale(&mut self, backend: &mut impl Backend) -> Result<(), Failure> {
+        while let Some((stream, name)) = self.stale.last() {
+            ignore_missing(
+                backend
+                    .call(&Request::DeleteConsumer {
+                        stream: *stream,
+                        name,
+                    })
+                    .await,
+            )?;
+            self.stale.pop();
+        }
+        self.stale = Vec::new();
+        Ok(())
+    }
+}
+
+pub(crate) fn ignore_missing<T>(result: Result<T, Failure>) -> Result<(), Failure> {
+    match result {
+        Err(failure) if !matches!(failure.kind, FailureKind::NotFound | FailureKind::NoStream) => {
+            Err(failure)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Where a record is stored.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Slot {
+    pub(crate) hash: String,
+    /// Sequence of the record as last read or written; 0 if there is none.
+    pub(crate) sequence: u64,
+}
+
+impl Slot {
+    /// The slot of a clean session that must not replace another user's session with its client id.
+    pub(crate) fn detached(id: &str) -> Self {
+        // A client id has no null character.
+        Self::at(hash(&format!("{id}\0detached")))
+    }
+
+    pub(crate) const fn at(hash: String) -> Self {
+        Self { hash, sequence: 0 }
+    }
+
+    pub(crate) async fn load(&mut self, backend: &mut impl Backend) -> Result<Option<Vec<u8>>, Failure> {
+        let (stream, subject) = (
+            Stream::Sessions,
+            &format!("{}{}", backend.session_prefix(), self.hash),
+        );
+        let found = backend
+            .call(&Request::Last { stream, subject })
+            .await?
+            .into_message();
+        self.sequence = found.as_ref().map_or(0, |message| message.sequence);
+        Ok(found.map(|message| message.payload))
+    }
+
+    /// Fails with a conflict unless the stored record is still the one at `self.sequence`.
+    pub(crate) async fn store(&mut self, backend: &mut impl Backend, payload: &[u8]) -> Result<(), Failure> {
+        let expected = self.sequence.to_string();
+        let headers = &record::headers(&[("Nats-Expected-Last-Subject-Sequence", expected.as_bytes())]);
+        let subject = &[backend.session_prefix().as_bytes(), self.hash.as_bytes()].concat();
+        self.sequence = backend
+            .call(&Request::Store {
+                subject,
+                headers,
+                payload,
+            })
+            .await?
+            .sequence();
+        Ok(())
+    }
+
+    /// Prefix of the subjects of the session's messages that wait for their PUBREL.
+    pub(crate) fn incoming_prefix(&self, id: &str) -> String {
+        let is_usable = record::is_token(id) && Routable::literal(id).is_ok() && self.hash == hash(id);
+        let token = if is_usable { id } else { &self.hash };
+        format!("{}{token}.", record::INCOMING_PREFIX)
+    }
+
+    /// Reads the first message at or after `from` that waits for its PUBREL, with the stamp of its session.
+    pub(crate) async fn next_incoming(
+        &self,
+        backend: &mut impl Backend,
+        id: &str,
+        from: u64,
+    ) -> Result<Option<(StoredMessage, u64)>, Failure> {
+        let (stream, filter) = (Stream::Incoming, &format!("{}*", self.incoming_prefix(id)));
+        let found = backend
+            .call(&Request::Next { stream, filter, from })
+            .await?
+            .into_message();
+        Ok(found.map(|message| {
+            let stamp = Headers::new(&message.headers).get(SESSION_STAMP);
+            let stamp = stamp.and_then(|stamp| str::from_utf8(stamp).ok()?.parse().ok());
+            (message, stamp.unwrap_or(0))
+        }))
+    }
+
+    /// Deletes the messages that wait for a PUBREL of `record`'s session or an earlier one. Those up to the sequence
+    /// `last` are known to be such. A later session may be using the slot.
+    pub(crate) async fn purge_incoming(
+        &self,
+        backend: &mut impl Backend,
+        record: &Record,
+        mut last: u64,
+    ) -> Result<(), Failure> {
+        while let Some((message, stamp)) = self
+            .next_incoming(backend, &record.id, last.saturating_add(1))
+            .await?
+            && (stamp <= record.epoch || record.epoch == 0)
+            && message.sequence > last
+        {
+            last = message.sequence;
+        }
+        if last == 0 {
+            return Ok(());
+        }
+        let (stream, filter) = (
+            Stream::Incoming,
+            &format!("{}*", self.incoming_prefix(&record.id)),
+        );
+        backend
+            .call(&Request::Purge { stream, filter, last })
+            .await
+            .map(drop)
+    }
+
+    /// Deletes all that an ended session has stored, and its record last. `incoming` is the argument for
+    /// [`Self::purge_incoming`], unless there is nothing to purge.
+    pub(crate) async fn destroy(
+        &self,
+        backend: &mut impl Backend,
+        record: &mut Record,
+        incoming: Option<u64>,
+    ) -> Result<(), Failure> {
+        record.retire_consumers();
+        record.delete_stale(backend).await?;
+        if let Some(last) = incoming {
+            self.purge_incoming(backend, record, last).await?;
+        }
+        let (stream, sequence) = (Stream::Sessions, self.sequence);
+        ignore_missing(backend.call(&Request::DeleteMessage { stream, sequence }).await)
+    }
+}

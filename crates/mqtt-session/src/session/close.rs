@@ -1,0 +1,152 @@
+//! The end of a connection: records it, publishes the will, and deletes a session that ends with it. The sweeper
+//! finishes whatever a crash or a failure leaves undone here.
+
+use natterjack_mqtt::v5::{Extras, reason};
+
+use super::{End, RETRY_MS, Session};
+use crate::host::{Client, Failure, FailureKind, Request};
+use crate::record::{Record, capped_expiry_s};
+
+/// How long the withdrawal of a will is tried while JetStream is unavailable.
+const WITHDRAWAL_MS: u64 = 3_600_000;
+
+impl Session {
+    pub(super) fn on_disconnect(&mut self, client: &impl Client, extras: &Extras) -> End {
+        match extras.properties.session_expiry_s {
+            Some(1..) if self.record.expiry_s == 0 => {
+                return End::error(
+                    reason::PROTOCOL_ERROR,
+                    "session expiry in DISCONNECT after none in CONNECT",
+                );
+            }
+            Some(expiry_s) => self.set_expiry(client, capped_expiry_s(expiry_s, client.settings())),
+            None => {}
+        }
+        if extras.reason == reason::SUCCESS {
+            self.has_withdrawn_will = self.record.will.take().is_some();
+        }
+        End::Left
+    }
+
+    fn set_expiry(&mut self, client: &impl Client, expiry_s: u32) {
+        if !self.record.has_protected(client) {
+            self.consumers.must_record_end |= self.record.expiry_s > 0;
+            self.record.expiry_s = expiry_s;
+        }
+    }
+
+    /// Cleans up after the connection has closed. One that `is_superseded` leaves its will to its successor.
+    pub async fn close(&mut self, client: &mut impl Client, mut is_superseded: bool) {
+        // Messages that were released but are still stored would be published again.
+        let released = self
+            .wait_until(client, u64::MAX, |session| !session.incoming.is_releasing())
+            .await;
+        is_superseded |= released == Err(End::Superseded);
+        self.discard_changes();
+        self.leave_groups(client, |_| true);
+        self.detach(client);
+        // The successor's write may yet fail, and then the record must not keep a will that DISCONNECT has withdrawn.
+        let ended = if is_superseded && (self.is_legacy() || self.record.will.is_some()) {
+            Err(Failure::new(FailureKind::Conflict, "superseded"))
+        } else {
+            self.end_patiently(client).await
+        };
+        let ended = match ended {
+            Err(failure) if failure.kind == FailureKind::Conflict => self.delete_orphans(client).await,
+            ended => ended,
+        };
+        if let Err(failure) = ended {
+            client.warn(format_args!(
+                "Unable to record the end of the session's connection: {failure}"
+            ));
+        }
+    }
+
+    /// Deletes this connection's consumers that its successor does not use. One may have been created only after the
+    /// successor tried to delete it.
+    async fn delete_orphans(&mut self, client: &mut impl Client) -> Result<(), Failure> {
+        if self.record.consumers.is_empty() {
+            return Ok(());
+        }
+        let Ok(current) = self
+            .slot
+            .load(client)
+            .await?
+            .map(|json| Record::from_json(&json))
+            .transpose()
+        else {
+            return Ok(());
+        };
+        let used = current.unwrap_or_default().consumers;
+        self.record
+            .consumers
+            .retain(|own| used.iter().all(|other| other.name != own.name));
+        self.record.stale.clear();
+        self.record.retire_consumers();
+        self.record.delete_stale(client).await
+    }
+
+    /// While the stored record has a will that DISCONNECT has withdrawn, the session stays held, or the sweeper would
+    /// publish that will as soon as JetStream is back.
+    async fn end_patiently(&mut self, client: &mut impl Client) -> Result<(), Failure> {
+        let give_up_ms = client.now_ms() + WITHDRAWAL_MS;
+        loop {
+            let retry_ms = client.now_ms() + RETRY_MS;
+            match self.end_connection(client).await {
+                Err(failure)
+                    if failure.kind == FailureKind::Unavailable
+                        && self.has_withdrawn_will
+                        && retry_ms < give_up_ms => {}
+                ended => return ended,
+            }
+            while client.now_ms() < retry_ms {
+                while client.next_event().is_some() {}
+                client.wait(retry_ms).await;
+            }
+        }
+    }
+
+    async fn end_connection(&mut self, client: &mut impl Client) -> Result<(), Failure> {
+        self.mark_retained_due();
+        self.record.left_ms = Some(client.wall_ms());
+        // A reload may have taken the permission since CONNECT.
+        self.record
+            .will
+            .take_if(|will| !client.may_publish(will.subject.as_bytes()));
+        let has_groups = self.record.subscriptions.queued(true).next().is_some();
+        let has_ended = self.record.expiry_s == 0;
+        let is_deletion_enough =
+            has_ended && self.record.will.is_none() && !has_groups && !self.consumers.must_record_end;
+        // An earlier version would take the write for a takeover.
+        let is_recorded = !self.is_legacy() && !is_deletion_enough;
+        let recorded = if is_recorded {
+            self.save(client).await
+        } else {
+            Ok(())
+        };
+        if recorded
+            .as_ref()
+            .is_err_and(|failure| failure.kind == FailureKind::Conflict)
+        {
+            return recorded;
+        }
+        let is_will_due = self.record.is_will_due(client);
+        if is_will_due {
+            self.record.publish_will(client, false).await?;
+        }
+        recorded?;
+        if !has_ended {
+            return if is_will_due && is_recorded {
+                self.save(client).await
+            } else {
+                Ok(())
+            };
+        }
+        if has_groups {
+            let _sweeper_follows_anyway = client.call(&Request::PruneGroups).await;
+        }
+        self.slot
+            .destroy(client, &mut self.record, self.incoming.last_unreleased())
+            .await
+    }
+}

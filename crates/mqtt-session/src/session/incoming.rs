@@ -1,0 +1,382 @@
+//! PUBLISH from the client. A QoS 1 message is routed and stored, and gets its PUBACK once the streams have acknowledged
+//! it. Acknowledgements are sent in publish order. If a store fails and the client cannot be told so, its connection
+//! is closed, and it sends the message again.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+
+use natterjack_mqtt::message::Message;
+use natterjack_mqtt::v5::encode::Control;
+use natterjack_mqtt::v5::{Properties, Version, reason};
+use natterjack_mqtt::{PacketError, Publish, QoS, encode, topic};
+
+use super::qos2::Unreleased;
+use super::{End, Session};
+use crate::copies::{self, Stores};
+use crate::host::{Access, Client, Failure, FailureKind, Grant, Request, Response, Routing, Stream};
+use crate::subscriptions::State;
+
+/// Most messages that are being stored. At the limit, nothing more is read from the client.
+const PENDING_MAX: usize = 2_048;
+/// Size of the header block of an MQTT 3.1.1 message.
+const BARE_HEADER_BYTES: usize = 25;
+/// By how much the headers may make an MQTT 5 message exceed `max_payload`, which limits its packet.
+const HEADER_ALLOWANCE_BYTES: usize = 1_024;
+/// Most bytes of properties as headers. A stream takes 65,535 bytes of headers.
+const PROPERTY_BYTES_MAX: usize = 60_000;
+
+/// What follows once a message's requests are answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Then {
+    /// Send an acknowledgement of this kind, with this reason code.
+    Ack(u8, u8),
+    /// The QoS 2 message is stored until its PUBREL: send PUBREC.
+    Received,
+    /// The other streams have the QoS 2 message: delete the one at this sequence.
+    Released(u64),
+    /// It is deleted: send PUBCOMP.
+    Completed,
+}
+
+#[derive(Debug)]
+struct Pending {
+    id: u16,
+    requests: Stores,
+    failure: Option<Box<Failure>>,
+    deadline_ms: u64,
+    then: Then,
+}
+
+#[derive(Debug)]
+pub(super) struct Incoming {
+    version: Version,
+    pending: VecDeque<Pending>,
+    /// Number of QoS 1 messages in `pending`.
+    unacknowledged: usize,
+    /// The QoS 2 messages between PUBLISH and PUBCOMP, once those of earlier connections are loaded.
+    pub(super) unreleased: Option<Box<Unreleased>>,
+    pub(super) is_resumed: bool,
+    /// Whether a discarded session may have left QoS 2 messages.
+    pub(super) may_have_leftovers: bool,
+    /// Subjects by topic alias.
+    aliases: BTreeMap<u16, Box<[u8]>>,
+}
+
+/// Checks that a message with these header lines fits into a NATS message.
+pub(super) fn check_size(
+    client: &impl Client,
+    version: Version,
+    properties: &[u8],
+    payload: &[u8],
+) -> Result<(), End> {
+    let (size, max) = (
+        BARE_HEADER_BYTES + properties.len() + payload.len(),
+        client.max_payload(),
+    );
+    let allowance = if version == Version::V5 {
+        HEADER_ALLOWANCE_BYTES
+    } else {
+        0
+    };
+    if properties.len() > PROPERTY_BYTES_MAX {
+        let text = format!(
+            "properties of {} bytes exceed {PROPERTY_BYTES_MAX}",
+            properties.len()
+        );
+        return Err(End::Error(reason::TOO_LARGE, text));
+    }
+    if size > max.saturating_add(allowance) {
+        return Err(End::Error(
+            reason::TOO_LARGE,
+            PacketError::TooLarge { size, max }.to_string(),
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn store_failed(failure: &Failure) -> End {
+    let kind = if failure.kind == FailureKind::Conflict {
+        FailureKind::Unavailable
+    } else {
+        failure.kind
+    };
+    End::failed("store message", &Failure::new(kind, &failure.text))
+}
+
+impl Incoming {
+    pub(super) const fn new(version: Version) -> Self {
+        Self {
+            version,
+            pending: VecDeque::new(),
+            unacknowledged: 0,
+            unreleased: None,
+            is_resumed: false,
+            may_have_leftovers: false,
+            aliases: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.pending.len() >= PENDING_MAX
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.pending.front().map(|pending| pending.deadline_ms)
+    }
+
+    pub(super) fn is_releasing(&self) -> bool {
+        self.pending
+            .iter()
+            .any(|pending| matches!(pending.then, Then::Released(_) | Then::Completed))
+    }
+
+    /// The highest sequence that a QoS 2 message is known to have, if any may be stored.
+    pub(super) fn last_unreleased(&self) -> Option<u64> {
+        match &self.unreleased {
+            Some(unreleased) => unreleased.last_sequence(),
+            None => (self.is_resumed || self.may_have_leftovers).then_some(0),
+        }
+    }
+
+    /// Queues `then` behind the earlier messages.
+    pub(super) fn push(
+        &mut self,
+        client: &mut impl Client,
+        id: u16,
+        requests: Stores,
+        then: Then,
+    ) -> Result<(), End> {
+        self.unacknowledged += usize::from(matches!(then, Then::Ack(encode::PUBACK, _)));
+        let deadline_ms = client.now_ms().saturating_add(client.api_timeout_ms());
+        self.pending.push_back(Pending {
+            id,
+            requests,
+            failure: None,
+            deadline_ms,
+            then,
+        });
+        self.proceed(client, self.pending.len() - 1)
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        client: &mut impl Client,
+        request: u64,
+        response: Response,
+    ) -> Result<(), End> {
+        let Some(at) = self
+            .pending
+            .iter()
+            .position(|pending| pending.requests.contains(&Some(request)))
+        else {
+            return Ok(());
+        };
+        let pending = &mut self.pending[at];
+        pending.requests = pending
+            .requests
+            .map(|other| other.filter(|other| *other != request));
+        match (response, &mut self.unreleased) {
+            (Ok(reply), Some(unreleased)) if pending.then == Then::Received => {
+                unreleased.on_stored(pending.id, reply.sequence())
+            }
+            (Err(failure), _) if failure.kind != FailureKind::NotFound => {
+                pending.failure = Some(Box::new(failure))
+            }
+            _ => {}
+        }
+        self.proceed(client, at)
+    }
+
+    /// Takes the next step of the entry `at` if its requests are answered.
+    fn proceed(&mut self, client: &mut impl Client, at: usize) -> Result<(), End> {
+        let pending = &mut self.pending[at];
+        if pending.requests != [None; 2] {
+            return Ok(());
+        }
+        // Deletions do not wait for their turn, so that they share a disk write.
+        if let (Then::Released(sequence), None) = (pending.then, &pending.failure) {
+            let request = client.send(&Request::DeleteMessage {
+                stream: Stream::Incoming,
+                sequence,
+            });
+            pending.failure = request.is_none().then(|| Box::new(Failure::timeout()));
+            (pending.requests, pending.then) = ([request, None], Then::Completed);
+            pending.deadline_ms = client.now_ms().saturating_add(client.api_timeout_ms());
+        }
+        self.complete(client)
+    }
+
+    /// Acknowledges the messages at the front that are stored.
+    pub(super) fn complete(&mut self, client: &mut impl Client) -> Result<(), End> {
+        while let Some(mut done) = self
+            .pending
+            .pop_front_if(|first| first.requests == [None; 2] || first.deadline_ms <= client.now_ms())
+        {
+            if done.requests != [None; 2] {
+                done.failure = Some(Box::new(Failure::timeout()));
+            }
+            let (kind, mut code) = match done.then {
+                Then::Ack(kind, code) => (kind, code),
+                Then::Received => (encode::PUBREC, reason::SUCCESS),
+                Then::Released(_) | Then::Completed => (encode::PUBCOMP, reason::SUCCESS),
+            };
+            if let Some(failure) = &done.failure {
+                // A refusal makes the client give the message up, so only a lasting cause gets one.
+                let can_refuse = self.version == Version::V5 && kind != encode::PUBCOMP;
+                code = match failure.kind {
+                    FailureKind::Full if can_refuse => reason::QUOTA_EXCEEDED,
+                    FailureKind::Refused if can_refuse => reason::UNSPECIFIED,
+                    _ => {
+                        self.pending.clear();
+                        return Err(store_failed(failure));
+                    }
+                };
+                client.warn(format_args!("unable to store message: {failure}"));
+            }
+            let is_finished =
+                done.then == Then::Completed || (done.then == Then::Received && done.failure.is_some());
+            if let Some(unreleased) = self.unreleased.as_mut().filter(|_| is_finished) {
+                unreleased.remove(done.id);
+            }
+            self.unacknowledged -= usize::from(kind == encode::PUBACK);
+            client.reply(&Control::Ack {
+                kind,
+                id: done.id,
+                reason: code,
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Session {
+    pub(super) async fn on_publish(
+        &mut self,
+        client: &mut impl Client,
+        publish: &Publish<'_>,
+        properties: &Properties,
+    ) -> Result<(), End> {
+        let subject = self.resolve_alias(publish, properties.topic_alias)?;
+        let lines = properties.to_header_lines();
+        check_size(client, self.limits.version, &lines, publish.payload)?;
+        let message = Message {
+            subject: &subject,
+            payload: publish.payload,
+            qos: publish.qos,
+            retain: publish.retain,
+            properties: &lines,
+            ..Message::default()
+        };
+        match publish.qos {
+            QoS::ExactlyOnce => return Box::pin(self.store_qos2(client, publish.id, &message)).await,
+            QoS::AtLeastOnce => self.check_receive_maximum()?,
+            QoS::AtMostOnce => {}
+        }
+        let grant = client.authorize(&subject);
+        let code = if matches!(grant, Grant::Denied) {
+            reason::NOT_AUTHORIZED
+        } else {
+            reason::SUCCESS
+        };
+        let stores = self.publish(client, &message, &grant, properties).await;
+        if publish.qos == QoS::AtMostOnce {
+            return Ok(());
+        }
+        let stores = stores.map_err(|failure| store_failed(&failure))?;
+        self.incoming
+            .push(client, publish.id, stores, Then::Ack(encode::PUBACK, code))
+    }
+
+    fn resolve_alias<'a>(
+        &mut self,
+        publish: &'a Publish<'_>,
+        alias: Option<u16>,
+    ) -> Result<Cow<'a, [u8]>, End> {
+        let Some(alias) = alias else {
+            return Ok(Cow::Borrowed(&publish.subject));
+        };
+        if !(1..=self.limits.topic_alias_maximum).contains(&alias) {
+            return Err(End::Error(
+                reason::BAD_TOPIC_ALIAS,
+                format!("invalid topic alias {alias}"),
+            ));
+        }
+        if !publish.topic.is_empty() {
+            self.incoming.aliases.insert(alias, (&*publish.subject).into());
+        }
+        let subject = self
+            .incoming
+            .aliases
+            .get(&alias)
+            .map(|subject| Cow::Owned(subject.to_vec()));
+        subject.ok_or_else(|| End::Error(reason::PROTOCOL_ERROR, format!("unknown topic alias {alias}")))
+    }
+
+    /// Checks that the client may have another message unacknowledged.
+    pub(super) fn check_receive_maximum(&self) -> Result<(), End> {
+        let incoming = &self.incoming;
+        let count = incoming.unacknowledged
+            + incoming
+                .unreleased
+                .as_ref()
+                .map_or(0, |unreleased| unreleased.counted);
+        if self.limits.version == Version::V5 && count >= usize::from(self.limits.receive_maximum) {
+            return Err(End::error(
+                reason::RECEIVE_MAXIMUM_EXCEEDED,
+                "receive maximum exceeded",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Routes and stores `message` on the subject of `grant`, if there is one.
+    pub(super) async fn publish(
+        &self,
+        client: &mut impl Client,
+        message: &Message<'_>,
+        grant: &Grant<'_>,
+        properties: &Properties,
+    ) -> Result<Stores, Failure> {
+        let Grant::Allowed {
+            subject,
+            is_restricted,
+        } = grant
+        else {
+            return Ok([None; 2]);
+        };
+        let message = Message {
+            subject,
+            // The permission to respond does not cover leaving a message behind.
+            retain: message.retain && !is_restricted,
+            publisher: self.has_no_local.then_some(self.id_hash.as_bytes()),
+            ..*message
+        };
+        let reply = self.reply_subject(client, properties);
+        let routing = Routing {
+            is_restricted: *is_restricted,
+            reply: reply.as_deref(),
+        };
+        if message.qos == QoS::AtMostOnce && !copies::is_retained(&message) {
+            client.route(&message, routing);
+            return Ok([None; 2]);
+        }
+        let user = copies::is_retained(&message)
+            .then(|| client.owner())
+            .flatten()
+            .map(|owner| owner.user);
+        Box::pin(copies::publish(client, &message, routing, user.as_deref())).await
+    }
+
+    /// The subject on which NATS subscribers answer a request, if the client may receive on its Response Topic.
+    fn reply_subject(&self, client: &mut impl Client, properties: &Properties) -> Option<Vec<u8>> {
+        let subject = topic::to_subject(properties.response_topic.as_deref()?).ok()?;
+        if client.access(&subject) != Access::Allowed {
+            return None;
+        }
+        let mut ids = Vec::new();
+        self.record.subscriptions.for_each_match(&subject, |_, own, _| {
+            ids.extend((own.state == State::Active).then_some(own.options.id));
+        });
+        Some(client.expect_answer(subject, properties.correlation.as_deref(), ids))
+    }
+}

@@ -1,0 +1,196 @@
+//! The session of one connection. Its task passes it the client's packets, and calls [`Session::advance`] after each
+//! read, event and deadline.
+
+mod close;
+mod consumers;
+mod groups;
+mod incoming;
+mod merge;
+mod open;
+mod outgoing;
+mod qos2;
+mod retained;
+mod subscribe;
+mod window;
+
+use natterjack_mqtt::Packet;
+use natterjack_mqtt::v5::encode::Control;
+use natterjack_mqtt::v5::{Extras, Version, reason};
+
+use crate::host::{Client, Event, Failure, FailureKind};
+use crate::record::{Record, Slot};
+
+/// Delay before a failed step is tried again.
+const RETRY_MS: u64 = 1_000;
+
+/// Why the connection must close.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum End {
+    /// The client has sent DISCONNECT.
+    Left,
+    /// Another connection or the sweeper has taken the session.
+    Superseded,
+    /// A reason code for the client, and the cause for the log.
+    Error(u8, String),
+}
+
+impl End {
+    fn error(reason: u8, text: &str) -> Self {
+        Self::Error(reason, text.to_owned())
+    }
+
+    /// The end after the step `action` has failed.
+    fn failed(action: &str, failure: &Failure) -> Self {
+        let reason = match failure.kind {
+            FailureKind::Conflict => return Self::Superseded,
+            FailureKind::Full => reason::QUOTA_EXCEEDED,
+            FailureKind::Refused => reason::UNSPECIFIED,
+            _ => reason::BUSY,
+        };
+        Self::Error(reason, format!("unable to {action}: {failure}"))
+    }
+}
+
+/// The limits that were agreed at CONNECT.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    version: Version,
+    client_receive_maximum: u16,
+    receive_maximum: u16,
+    topic_alias_maximum: u16,
+}
+
+#[derive(Debug)]
+pub struct Session {
+    record: Record,
+    slot: Slot,
+    id_hash: String,
+    limits: Limits,
+    /// Whether a subscription has No Local, so that the client's messages must name it.
+    has_no_local: bool,
+    has_withdrawn_will: bool,
+    consumers: consumers::Attachments,
+    changes: subscribe::Changes,
+    incoming: incoming::Incoming,
+    window: window::Window,
+    retained: retained::Retained,
+    members: Vec<groups::Member>,
+}
+
+impl Session {
+    /// Handles a packet that follows CONNECT.
+    pub async fn on_packet(
+        &mut self,
+        client: &mut impl Client,
+        packet: Packet<'_>,
+        extras: &Extras,
+    ) -> Result<(), End> {
+        // Futures of rare steps are boxed, or they would enlarge every client's task.
+        if self.changes.must_precede(&packet) {
+            Box::pin(self.apply_changes(client)).await?;
+        }
+        match packet {
+            Packet::Publish(publish) => return self.on_publish(client, &publish, &extras.properties).await,
+            Packet::PubRel(id) => return Box::pin(self.on_pubrel(client, id)).await,
+            Packet::PubAck(id) => self.window.on_puback(client, id),
+            Packet::PubRec(id) => self.on_pubrec(client, id, extras.reason)?,
+            Packet::PubComp(id) => self.window.on_pubcomp(client, id),
+            Packet::Subscribe { id, filters } => self.on_subscribe(client, id, &filters, extras),
+            Packet::Unsubscribe { id, filters } => self.on_unsubscribe(client, id, &filters),
+            Packet::Ping => client.reply(&Control::Pong),
+            Packet::Disconnect => return Err(self.on_disconnect(client, extras)),
+            Packet::Connect(_) => {
+                return Err(End::error(
+                    reason::PROTOCOL_ERROR,
+                    "received a second CONNECT packet",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Finishes the packets so far, handles events and deadlines, and sends what the client can take.
+    pub async fn advance(&mut self, client: &mut impl Client) -> Result<(), End> {
+        if !self.changes.is_empty() {
+            Box::pin(self.apply_changes(client)).await?;
+        }
+        self.handle_events(client)?;
+        if self.consumers.is_sync_due(client) {
+            Box::pin(self.resync(client)).await?;
+            self.handle_events(client)?;
+        }
+        self.window.on_timer(client, self.limits.version)?;
+        self.send_messages(client);
+        self.pull_for_groups(client);
+        Ok(())
+    }
+
+    /// When [`Self::advance`] is due without a packet or an event.
+    #[must_use]
+    pub fn deadline_ms(&self) -> u64 {
+        let groups = self.members.iter().filter_map(groups::Member::deadline_ms).min();
+        let all = [
+            self.incoming.deadline_ms(),
+            self.window.deadline_ms(),
+            self.retained.deadline_ms(),
+            self.consumers.sync_at_ms,
+            groups,
+        ];
+        all.into_iter().flatten().min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether the next packet may be read. Otherwise too many of the client's messages are being stored.
+    #[must_use]
+    pub fn can_read(&self) -> bool {
+        !self.incoming.is_full()
+    }
+
+    fn handle_events(&mut self, client: &mut impl Client) -> Result<(), End> {
+        while let Some(event) = client.next_event() {
+            match event {
+                Event::Response(id, response) if self.retained.awaits(id) => {
+                    self.retained.on_response(client, id, response)
+                }
+                Event::Response(id, response) if self.window.awaits(id) => {
+                    self.window.on_response(client, id, &response)?
+                }
+                Event::Response(id, response) => self.incoming.on_response(client, id, response)?,
+                Event::Delivery(tag, delivery) => self.on_delivery(client, tag, delivery),
+                Event::PullEnded { tag, unused } => self.on_pull_ended(client, tag, unused),
+                Event::Claimed(epoch) if epoch == 0 || epoch > self.record.epoch => {
+                    return Err(End::Superseded);
+                }
+                Event::Claimed(_) => {}
+                Event::Verify => self.verify(client),
+                Event::ConsumerDeleted(name) if self.consumers.source_of(name.as_bytes()).is_some() => {
+                    self.verify(client)
+                }
+                Event::ConsumerDeleted(_) => {}
+            }
+        }
+        self.incoming.complete(client)
+    }
+
+    /// Handles events until `is_done`, or until `deadline_ms`.
+    async fn wait_until(
+        &mut self,
+        client: &mut impl Client,
+        deadline_ms: u64,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<(), End> {
+        loop {
+            self.handle_events(client)?;
+            if is_done(self) || client.now_ms() >= deadline_ms {
+                return Ok(());
+            }
+            client
+                .wait(deadline_ms.min(self.incoming.deadline_ms().unwrap_or(u64::MAX)))
+                .await;
+        }
+    }
+
+    /// Whether the session is kept in the form of earlier versions, because the cluster still has such a server.
+    const fn is_legacy(&self) -> bool {
+        self.record.epoch == 0
+    }
+}

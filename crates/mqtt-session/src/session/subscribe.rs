@@ -1,0 +1,512 @@
+//! SUBSCRIBE and UNSUBSCRIBE. Packets that arrive together share one write of the record and one update of the
+//! consumer, and are answered after those.
+//!
+//! MQTT lets any user of an account connect with any client id, and a device keeps its session when its credentials are
+//! replaced. But a user who could not have created one of the session's subscriptions must not remove it, or
+//! acknowledge its messages: such a subscription is protected.
+
+use natterjack_mqtt::v5::encode::Control;
+use natterjack_mqtt::v5::{Extras, FilterOptions, RetainHandling, SubscriptionOptions, reason};
+use natterjack_mqtt::{Filter, Packet, QoS};
+
+use super::{End, RETRY_MS, Session};
+use crate::host::{Access, Client, Failure, FailureKind, Live, Reply, Request, Stream, backlog};
+use crate::record::{Record, Role};
+use crate::subscriptions::{Key, State, Subscription, group_name, is_shared, key_of, named_parts, parts};
+
+/// Longest delay of SUBACK for the first retained messages, which then follow it directly.
+const RETAINED_WAIT_MS: u64 = 1_000;
+
+/// A subscription that was added or replaced, and is not stored yet.
+#[derive(Debug)]
+struct Added {
+    key: Key,
+    previous: Option<Subscription>,
+    wants_retained: bool,
+    /// The positions of its answer in [`Changes::answers`], and of its code in that.
+    answer: usize,
+    position: usize,
+}
+
+/// The packets that are not answered yet: either all SUBSCRIBE, or all UNSUBSCRIBE.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    answers: Vec<Control>,
+    added: Vec<Added>,
+}
+
+impl Changes {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.answers.is_empty()
+    }
+
+    /// Whether the changes have to be applied before `packet` is handled.
+    pub(super) fn must_precede(&self, packet: &Packet<'_>) -> bool {
+        !matches!(
+            (self.answers.first(), packet),
+            (None, _)
+                | (Some(Control::SubAck { .. }), Packet::Subscribe { .. })
+                | (Some(Control::UnsubAck { .. }), Packet::Unsubscribe { .. })
+        )
+    }
+}
+
+impl Record {
+    /// Whether the subscription `key` belongs to another user, and exceeds the client's permissions.
+    fn is_protected(&self, client: &impl Client, key: &str) -> bool {
+        let (owner, own) = (self.owner.as_ref(), client.owner().unwrap_or_default());
+        let exceeds_permissions = |subject: &str| match client.access(subject.as_bytes()) {
+            Access::Allowed => false,
+            Access::Filtered => owner.is_some_and(|owner| owner.denied != own.denied),
+            Access::Denied => true,
+        };
+        owner.is_none_or(|owner| owner.user != own.user) && parts(key).any(exceeds_permissions)
+    }
+
+    pub(super) fn has_protected(&self, client: &impl Client) -> bool {
+        self.expiry_s > 0
+            && self
+                .subscriptions
+                .0
+                .keys()
+                .any(|key| self.is_protected(client, key))
+    }
+}
+
+/// Whether a member's permissions let it take all messages of its group. It would otherwise discard the denied ones.
+fn may_share(client: &impl Client, key: &str) -> bool {
+    !is_shared(key) || parts(key).all(|subject| client.access(subject.as_bytes()) != Access::Filtered)
+}
+
+/// Adds or updates the subscriptions of `key` to routed messages. The error is a reason code.
+fn subscribe_live(
+    client: &mut impl Client,
+    key: &str,
+    options: SubscriptionOptions,
+    watch: u32,
+) -> Result<(), u8> {
+    let group = is_shared(key).then(|| group_name(key));
+    named_parts(key).try_for_each(|(subject, sid)| {
+        client.subscribe(&Live {
+            sid: &sid,
+            subject,
+            group: group.as_deref(),
+            options,
+            watch,
+        })
+    })
+}
+
+fn unsubscribe_live(client: &mut impl Client, key: &str) {
+    named_parts(key).for_each(|(_, sid)| client.unsubscribe(&sid));
+}
+
+/// Checks the permissions for a subscription that is not active yet, and subscribes to its routed messages.
+fn activate(client: &mut impl Client, key: &str, options: SubscriptionOptions) -> Result<(), u8> {
+    subscribe_live(client, key, options, 0).inspect_err(|_| unsubscribe_live(client, key))
+}
+
+impl Session {
+    pub(super) fn on_subscribe(
+        &mut self,
+        client: &mut impl Client,
+        id: u16,
+        filters: &[Filter<'_>],
+        extras: &Extras,
+    ) {
+        let mut codes = Vec::with_capacity(filters.len());
+        for (position, filter) in filters.iter().enumerate() {
+            let options = extras.options.get(position).copied().unwrap_or_default();
+            let granted = self.add(
+                client,
+                filter,
+                options,
+                extras.properties.subscription_id,
+                position,
+            );
+            codes.push(granted.map_or_else(|code| code, QoS::number));
+        }
+        self.changes.answers.push(Control::SubAck { id, codes });
+    }
+
+    fn add(
+        &mut self,
+        client: &mut impl Client,
+        filter: &Filter<'_>,
+        requested: FilterOptions,
+        id: u32,
+        position: usize,
+    ) -> Result<QoS, u8> {
+        let key = key_of(filter.topic).inspect_err(|_| {
+            client.warn(format_args!(
+                "invalid topic {:?}: malformed or reserved",
+                filter.topic
+            ))
+        })?;
+        let mut qos = if is_shared(&key) {
+            filter.qos.min(QoS::AtLeastOnce)
+        } else {
+            filter.qos
+        };
+        if qos == QoS::ExactlyOnce && client.settings().downgrade_qos2_subscribe {
+            client.warn(format_args!(
+                "Downgrading subscription QoS2 to QoS1 for {key:?}, as configured"
+            ));
+            qos = QoS::AtLeastOnce;
+        }
+        let previous = self.record.subscriptions.0.get(&*key).copied();
+        if let Some((code, cause)) = self.refusal(client, &key, qos, previous) {
+            client.warn(format_args!("invalid topic {:?}: {cause}", filter.topic));
+            return Err(code);
+        }
+        let options = SubscriptionOptions {
+            qos,
+            no_local: requested.no_local,
+            retain_as_published: requested.retain_as_published,
+            id,
+        };
+        let wants_retained = !is_shared(&key)
+            && match requested.retain_handling {
+                RetainHandling::Always => true,
+                RetainHandling::IfNew => previous.is_none(),
+                RetainHandling::Never => false,
+            };
+        if wants_retained {
+            self.retained.hold(client);
+        }
+        match previous.filter(|previous| previous.state == State::Active) {
+            // Until the consumer has the filter, a subscription that had QoS 0 must go on taking all routed messages.
+            Some(previous) => subscribe_live(
+                client,
+                &key,
+                SubscriptionOptions {
+                    qos: qos.min(previous.options.qos),
+                    ..options
+                },
+                0,
+            )?,
+            None => activate(client, &key, options)?,
+        }
+        let key = Key::from(key);
+        let subscription = Subscription {
+            options,
+            is_downgraded: false,
+            state: State::Active,
+            ..previous.unwrap_or_default()
+        };
+        self.record.subscriptions.0.insert(key.clone(), subscription);
+        let answer = self.changes.answers.len();
+        self.changes.added.push(Added {
+            key,
+            previous,
+            wants_retained,
+            answer,
+            position,
+        });
+        Ok(qos)
+    }
+
+    fn refusal(
+        &self,
+        client: &impl Client,
+        key: &str,
+        qos: QoS,
+        previous: Option<Subscription>,
+    ) -> Option<(u8, &'static str)> {
+        Some(
+            if previous.is_some_and(|previous| previous.state == State::Protected) {
+                (
+                    reason::NOT_AUTHORIZED,
+                    "not allowed for this user, and subscribed to by the session's owner",
+                )
+            } else if !client.may_consume(qos) {
+                (
+                    reason::NOT_AUTHORIZED,
+                    "the user is denied the subjects on which this QoS is delivered",
+                )
+            } else if !may_share(client, key) {
+                (
+                    reason::NOT_AUTHORIZED,
+                    "the user is denied some topics of this shared subscription",
+                )
+            } else if is_shared(key) && self.is_legacy() {
+                (
+                    reason::SHARING_NOT_SUPPORTED,
+                    "shared subscriptions need all servers of the cluster upgraded",
+                )
+            } else {
+                return None;
+            },
+        )
+    }
+
+    pub(super) fn on_unsubscribe(&mut self, client: &mut impl Client, id: u16, filters: &[&str]) {
+        let mut remove = |filter: &&str| {
+            let key = key_of(filter)?;
+            match self.record.subscriptions.0.get(&*key).map(|own| own.state) {
+                None => return Err(reason::NO_SUBSCRIPTION_EXISTED),
+                Some(State::Protected) => return Err(reason::NOT_AUTHORIZED),
+                Some(_) => self.record.subscriptions.0.remove(&*key),
+            };
+            unsubscribe_live(client, &key);
+            Ok(())
+        };
+        let codes = filters
+            .iter()
+            .map(|filter| remove(filter).err().unwrap_or(reason::SUCCESS))
+            .collect();
+        self.changes.answers.push(Control::UnsubAck { id, codes });
+    }
+
+    /// Stores the pending changes, and answers their packets. Many clients ignore a refusal, so a temporary failure
+    /// closes the connection instead.
+    pub(super) async fn apply_changes(&mut self, client: &mut impl Client) -> Result<(), End> {
+        let mut changes = std::mem::take(&mut self.changes);
+        let mut stored = self.store_changes(client, &changes.added).await;
+        for only_queued in [true, false] {
+            let is_permanent =
+                |failure: &&Failure| matches!(failure.kind, FailureKind::Full | FailureKind::Refused);
+            let Some(failure) = stored
+                .as_ref()
+                .err()
+                .filter(is_permanent)
+                .filter(|_| !changes.added.is_empty())
+            else {
+                break;
+            };
+            self.revert(client, &mut changes, only_queued, failure);
+            stored = self.store_changes(client, &changes.added).await;
+        }
+        if let Err(failure) = stored {
+            self.changes = changes;
+            return Err(End::failed("store session", &failure));
+        }
+        for added in &changes.added {
+            if added.wants_retained {
+                self.load_retained(&added.key);
+            }
+            self.update_live(client, &added.key);
+        }
+        self.retained.read(client);
+        let deadline_ms = client.now_ms() + RETAINED_WAIT_MS;
+        self.wait_until(client, deadline_ms, |session| !session.retained.is_reading())
+            .await?;
+        if self.mark_retained_due() {
+            // Otherwise a crash would lose them.
+            self.consumers.sync_by(client.now_ms() + RETRY_MS);
+            self.save(client)
+                .await
+                .map_err(|failure| End::failed("store session", &failure))?;
+        }
+        changes.answers.iter().for_each(|answer| client.reply(answer));
+        self.send_messages(client);
+        Ok(())
+    }
+
+    /// Takes back the subscriptions that got no SUBACK. They may lack their start, and would then get older messages.
+    pub(super) fn discard_changes(&mut self) {
+        for added in std::mem::take(&mut self.changes).added.iter().rev() {
+            self.restore(added);
+        }
+    }
+
+    fn restore(&mut self, added: &Added) {
+        match added.previous {
+            Some(previous) => self.record.subscriptions.0.insert(added.key.clone(), previous),
+            None => self.record.subscriptions.0.remove(&added.key),
+        };
+    }
+
+    /// Passes the current options and watch of the subscription `key` to the router.
+    pub(super) fn update_live(&self, client: &mut impl Client, key: &str) {
+        if let Some(own) = self
+            .record
+            .subscriptions
+            .0
+            .get(key)
+            .filter(|own| own.state == State::Active)
+        {
+            let _cannot_fail_for_existing = subscribe_live(client, key, own.options, own.watch);
+        }
+    }
+
+    async fn store_changes(&mut self, client: &mut impl Client, added: &[Added]) -> Result<(), Failure> {
+        if !added.is_empty() {
+            self.check_record_size(client)?;
+        }
+        self.defer_downgrades(client, added).await?;
+        let mut newly_queued = added
+            .iter()
+            .filter(|added| !added.previous.is_some_and(|previous| previous.is_queued()));
+        let is_queued = |added: &Added| {
+            self.record
+                .subscriptions
+                .0
+                .get(&added.key)
+                .is_some_and(Subscription::is_queued)
+        };
+        // A new consumer starts at the end of the stream by itself.
+        if self.has_consumer(&Role::Session) && newly_queued.clone().any(is_queued) {
+            let last = client
+                .call(&Request::LastSequence(Stream::Messages))
+                .await?
+                .sequence();
+            for added in &mut newly_queued {
+                if let Some(own) = self.record.subscriptions.0.get_mut(&added.key) {
+                    own.starts = [last.saturating_add(1); 2];
+                }
+            }
+        }
+        self.sync(client).await
+    }
+
+    /// A replaced subscription must not lose its queued messages, so one that drops to QoS 0 keeps its QoS for now.
+    async fn defer_downgrades(&mut self, client: &mut impl Client, added: &[Added]) -> Result<(), Failure> {
+        let mut has_backlog = None;
+        for Added { key, previous, .. } in added.iter().filter(|added| !is_shared(&added.key)) {
+            let is_unqueued = self
+                .record
+                .subscriptions
+                .0
+                .get(key)
+                .is_some_and(|own| !own.is_queued());
+            let Some(previous) = previous.filter(|previous| previous.is_queued() && is_unqueued) else {
+                continue;
+            };
+            if has_backlog.is_none() {
+                has_backlog = Some(self.has_backlog(client).await?);
+            }
+            if let Some(own) = self
+                .record
+                .subscriptions
+                .0
+                .get_mut(key)
+                .filter(|_| has_backlog == Some(true))
+            {
+                (own.options.qos, own.is_downgraded) = (previous.options.qos, true);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn finish_downgrades(&mut self, client: &mut impl Client) -> Result<(), Failure> {
+        let all = self.record.subscriptions.0.iter();
+        let keys: Vec<Key> = all
+            .filter(|(_, own)| own.is_downgraded)
+            .map(|(key, _)| key.clone())
+            .collect();
+        if keys.is_empty() || self.has_backlog(client).await? {
+            return Ok(());
+        }
+        for key in keys {
+            if let Some(own) = self.record.subscriptions.0.get_mut(&key) {
+                (own.options.qos, own.is_downgraded) = (QoS::AtMostOnce, false);
+            }
+            self.update_live(client, &key);
+        }
+        Ok(())
+    }
+
+    async fn has_backlog(&self, client: &mut impl Client) -> Result<bool, Failure> {
+        let stream = Stream::Messages;
+        for consumer in self
+            .record
+            .consumers
+            .iter()
+            .filter(|consumer| consumer.stream() == stream)
+        {
+            match client
+                .call(&Request::ConsumerInfo {
+                    stream,
+                    name: &consumer.name,
+                })
+                .await
+            {
+                Ok(Reply::Consumers(infos)) if infos.iter().any(|info| backlog(info) > 0) => return Ok(true),
+                Err(failure) if failure.kind == FailureKind::Unavailable => return Err(failure),
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes back the added subscriptions, or only those with QoS 1 or 2, and refuses them in their answers.
+    fn revert(
+        &mut self,
+        client: &mut impl Client,
+        changes: &mut Changes,
+        only_queued: bool,
+        failure: &Failure,
+    ) {
+        let subscriptions = &self.record.subscriptions.0;
+        let is_reverted = |added: &mut Added| {
+            !only_queued || subscriptions.get(&added.key).is_some_and(Subscription::is_queued)
+        };
+        let reverted: Vec<Added> = changes.added.extract_if(.., is_reverted).collect();
+        if let Some(first) = reverted.first() {
+            client.warn(format_args!(
+                "unable to add subscription {:?}: {failure}",
+                first.key
+            ));
+        }
+        let code = if failure.kind == FailureKind::Full {
+            reason::QUOTA_EXCEEDED
+        } else {
+            reason::UNSPECIFIED
+        };
+        for added in reverted.into_iter().rev() {
+            self.restore(&added);
+            if added
+                .previous
+                .is_none_or(|previous| previous.state != State::Active)
+            {
+                unsubscribe_live(client, &added.key);
+            }
+            self.update_live(client, &added.key);
+            if let Some(Control::SubAck { codes, .. }) = changes.answers.get_mut(added.answer) {
+                codes[added.position] = code;
+            }
+        }
+    }
+
+    /// Resumes the stored subscriptions. Those that the client lacks permission for stay, and keep their messages.
+    pub(super) fn activate_subscriptions(&mut self, client: &mut impl Client) {
+        let keys: Vec<Key> = self.record.subscriptions.0.keys().cloned().collect();
+        for key in keys {
+            let is_protected = self.record.is_protected(client, &key);
+            let Some(own) = self.record.subscriptions.0.get_mut(&key) else {
+                continue;
+            };
+            if own.is_retained_due {
+                self.retained.hold(client);
+            }
+            if is_protected {
+                own.state = State::Protected;
+            } else if client.may_consume(own.options.qos)
+                && may_share(client, &key)
+                && activate(client, &key, own.options).is_ok()
+            {
+                own.state = State::Active;
+            }
+        }
+    }
+
+    /// After a reload, suspends the subscriptions that the client may no longer have, and applies the new settings.
+    pub fn on_reload(&mut self, client: &mut impl Client) {
+        for (key, own) in self
+            .record
+            .subscriptions
+            .0
+            .iter_mut()
+            .filter(|(_, own)| own.state == State::Active)
+        {
+            if parts(key).any(|subject| client.access(subject.as_bytes()) == Access::Denied)
+                || !may_share(client, key)
+            {
+                own.state = State::Dormant;
+                unsubscribe_live(client, key);
+            }
+        }
+        self.consumers.sync_by(client.now_ms());
+    }
+}

@@ -216,6 +216,29 @@ impl Server {
         self.ended(END_LIMIT).await
     }
 
+    /// Stops the server, and gives it the store in the archive `path`.
+    ///
+    /// # Errors
+    /// The server does not stop cleanly, or the archive cannot be unpacked.
+    pub async fn replace_store(&mut self, path: &Path) -> Outcome {
+        if !self.terminate().await?.success() {
+            return Err("the server has not stopped cleanly".into());
+        }
+        let store = self.dir().join("store");
+        std::fs::remove_dir_all(&store)?;
+        std::fs::create_dir(&store)?;
+        let unpacked = std::process::Command::new("tar")
+            .arg("-xJf")
+            .arg(path)
+            .arg("-C")
+            .arg(&store)
+            .status()?;
+        if !unpacked.success() {
+            return Err(format!("tar cannot unpack {}", path.display()).into());
+        }
+        Ok(())
+    }
+
     /// Sets the configuration for the next start.
     pub fn reconfigure(&mut self, config: &str) {
         self.0.launcher.config = Some(config.to_owned());

@@ -1,6 +1,8 @@
-// The console's pages of capacity, servers, accounts and clients, and charts that are filled before a browser opens them.
+// The console's pages of capacity, servers, accounts, clients and MQTT, and charts that are filled before a browser opens them.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { promisify } from "node:util";
 import { jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { connect } from "@nats-io/transport-node";
 import { Server, eventually, run } from "./harness.mjs";
@@ -63,6 +65,26 @@ const cases = {
       await close(page);
     } finally {
       await Promise.all(servers.map((server) => server.remove()));
+    }
+  },
+
+  async shows_mqtt_sessions_and_groups() {
+    const [port] = await freePorts(1);
+    const server = new Server(`${CONFIG}mqtt { listen: "127.0.0.1:${port}" }`);
+    /** @type {(program: string, ...more: string[]) => Promise<unknown>} */
+    const mosquitto = (program, ...more) => promisify(execFile)(program, ["-h", "127.0.0.1", "-p", `${port}`, "-q", "1", ...more]);
+    try {
+      await server.start();
+      await mosquitto("mosquitto_sub", "-i", MARKUP, "-c", "-E", "-t", "jobs/a", "-t", "$share/workers/jobs/#");
+      for (const topic of ["jobs/a", "jobs/b"]) await mosquitto("mosquitto_pub", "-t", topic, "-m", "x");
+      const page = await open(server, "#/mqtt");
+      await page.getByRole("link", { name: MARKUP }).waitFor();
+      await row(page, /absent 1 2/i);
+      await row(page, /workers\/jobs\/#.* 2 0 of 1/);
+      await inspect(page, "mqtt");
+      await close(page);
+    } finally {
+      await server.remove();
     }
   },
 

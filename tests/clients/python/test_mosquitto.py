@@ -87,6 +87,16 @@ async def case_messages_have_the_lower_qos():
                     await subscriber.hears(f"q{wanted}/a {min(sent, wanted)} 0 sent with {sent}")
 
 
+async def case_mqtt_5_properties_reach_a_group_member():
+    async with Server(MQTT % "") as server:
+        at = await port(server)
+        async with Subscriber(at, "$share/g/jobs/#", "-V", "5", "-q", "1", "-F", "heard %t %C %P %R %p") as member:
+            properties = ["-D", "publish", "content-type", "text/plain", "-D", "publish", "user-property", "unit", "C",
+                          "-D", "publish", "response-topic", "done"]
+            await publish(at, "jobs/Living room", "21", "-V", "5", "-q", "1", *properties)
+            await member.hears("jobs/Living room text/plain unit:C done 21")
+
+
 async def case_many_lines_come_in_order():
     async with Server(MQTT % "") as server:
         at = await port(server)

@@ -261,7 +261,7 @@ async def case_the_newer_client_keeps_the_id():
         await watcher.publish("in", "x", 1)
         await second.hears(("in", b"x", 1, False))
         await second.publish("out", "y", 1)
-        await watcher.hears(("out", b"y", 1, False))
+        await watcher.hears(("will", b"gone", 0, False), ("out", b"y", 1, False))
         await watcher.hears_nothing()
 
 

@@ -1,12 +1,14 @@
 //! MQTT in a cluster: sessions and retained messages are those of all its servers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use natterjack_mqtt::QoS;
-use natterjack_tests::{Outcome, Server, cluster, run_within};
+use natterjack_tests::{Outcome, Server, cluster, eventually, run_within};
 
 use crate::mqtt::{Client, address, retained, text};
 
+const READY: Duration = Duration::from_secs(60);
 const MQTT: &str = "mqtt { listen: \"127.0.0.1:-1\", js_api_timeout: \"40s\" }\n";
 
 /// Joins once: whoever comes before the cluster has a leader waits for it.
@@ -60,5 +62,75 @@ fn retained_messages_that_race_a_subscription_arrive_once() -> Outcome {
         let servers = cluster(3, MQTT).await?;
         retained::check_publish_after_suback(&servers[0]).await?;
         retained::check_subscribe_during_store(&servers[1]).await
+    })
+}
+
+#[test]
+fn a_group_and_a_will_outlive_their_server() -> Outcome {
+    run_within(Duration::from_secs(180), async {
+        let mut servers = cluster(
+            3,
+            &MQTT.replace("js_api_timeout", "ack_wait: \"3s\", js_api_timeout"),
+        )
+        .await?;
+        let (mut watcher, _) = join(&servers[0], "watcher").await?;
+        watcher.subscribe("gone", QoS::AtLeastOnce).await?;
+        let mut doomed = Client::with_will(&address(&servers[2]).await?, "doomed").await?;
+        doomed.subscribe("$share/g/jobs", QoS::AtLeastOnce).await?;
+        let (mut publisher, _) = join(&servers[1], "publisher").await?;
+        let mut open: BTreeSet<String> = (0..20).map(|n| n.to_string()).collect();
+        for job in &open {
+            publisher.store("jobs", job).await?;
+        }
+        assert_eq!(doomed.packet().await?.0, 0x32);
+        let (mut member, _) = join(&servers[1], "member").await?;
+        member.subscribe("$share/g/jobs", QoS::AtLeastOnce).await?;
+        servers[2].kill().await?;
+        while !open.is_empty() {
+            open.remove(&member.take().await?);
+        }
+        // It takes longer than a client waits for a packet.
+        watcher.0.peek(&mut [0]).await?;
+        assert_eq!(watcher.take().await?, "doomed");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_disconnect_without_a_quorum_withdraws_the_will() -> Outcome {
+    run_within(Duration::from_secs(180), async {
+        let mut servers = cluster(3, &MQTT.replace("40s", "2s")).await?;
+        let at = address(&servers[0]).await?;
+        let is_ready = async || Ok(Client::join(&at, "watcher", false).await.ok());
+        let (mut watcher, _) = eventually("a session", READY, is_ready).await?;
+        watcher.subscribe("gone", QoS::AtLeastOnce).await?;
+        let mut polite = Client::with_will(&at, "polite").await?;
+        let rude = Client::with_will(&at, "rude").await?;
+        for server in &mut servers[1..] {
+            server.kill().await?;
+        }
+        polite.send(0xe0, b"").await?;
+        assert!(polite.packet().await.is_err());
+        drop(rude);
+        eventually("the failure", READY, || async {
+            Ok(servers[0]
+                .log()?
+                .contains("Unable to record the end")
+                .then_some(()))
+        })
+        .await?;
+        for server in &mut servers[1..] {
+            server.restart().await?;
+        }
+        // The sweeper publishes the due wills in one round.
+        watcher.0.peek(&mut [0]).await?;
+        assert_eq!(watcher.take().await?, "rude");
+        Client::join(&at, "", true).await?.0.store("gone", "end").await?;
+        loop {
+            match &*watcher.take().await? {
+                "end" => return Ok(()),
+                will => assert_eq!(will, "rude"),
+            }
+        }
     })
 }

@@ -1,10 +1,12 @@
 //! MQTT through the binary, packet by packet: messages between it and NATS, sessions, and what must not bring the server down.
-//! Official clients are in `tests/clients/python/test_mqtt.py`, statements of the standard in `test_mqtt_packets.py`.
+//! Official clients are in `tests/clients/python/test_mqtt.py` and `test_mqtt5.py`, statements of the standard in `test_mqtt_packets.py`.
 
 mod cluster;
 mod delivery;
+mod recovery;
 mod retained;
 mod sessions;
+mod upgrade;
 
 use futures_util::StreamExt as _;
 use natterjack_mqtt::encode::{Delivery, publish_head};

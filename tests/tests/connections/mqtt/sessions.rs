@@ -81,11 +81,9 @@ async fn max_ack_pending_holds_for_the_session() -> Outcome {
     for topic in ["gas", "oil"] {
         meter.publish(topic, QoS::AtLeastOnce, 1, b"").await?;
     }
-    eventually("both deliveries", LIMIT, || async {
-        let list = api(&nats, "CONSUMER.LIST.$MQTT_msgs", "").await?;
-        Ok((0..2)
-            .all(|n| list["consumers"][n]["num_ack_pending"] == 1)
-            .then_some(()))
+    eventually("a delivery, and a message that waits", LIMIT, || async {
+        let consumer = &api(&nats, "CONSUMER.LIST.$MQTT_msgs", "").await?["consumers"][0];
+        Ok((consumer["num_ack_pending"] == 1 && consumer["num_pending"] == 1).then_some(()))
     })
     .await?;
     let (_, first) = slow.packet().await?;

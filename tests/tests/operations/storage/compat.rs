@@ -7,7 +7,6 @@ use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 /// Messages asked for at a time.
@@ -24,7 +23,7 @@ fn stores() -> PathBuf {
 async fn open(path: &Path) -> Outcome<Server> {
     let config = std::fs::read_to_string(path.with_extension("").with_extension("conf"));
     let mut server = Server::with_config(&config.unwrap_or_default()).await?;
-    replace_store(&mut server, path).await?;
+    server.replace_store(path).await?;
     server.restart().await?;
     Ok(server)
 }
@@ -33,28 +32,12 @@ async fn open(path: &Path) -> Outcome<Server> {
 async fn open_cluster(folder: &Path) -> Outcome<Vec<Server>> {
     let mut servers = cluster(3, "").await?;
     for (n, server) in (1..).zip(&mut servers) {
-        replace_store(server, &folder.join(format!("n{n}.tar.xz"))).await?;
+        server.replace_store(&folder.join(format!("n{n}.tar.xz"))).await?;
     }
     for server in &mut servers {
         server.restart().await?;
     }
     Ok(servers)
-}
-
-/// Stops `server`, and gives it the store in the archive `path`.
-async fn replace_store(server: &mut Server, path: &Path) -> Outcome {
-    assert!(server.terminate().await?.success());
-    let store = server.dir().join("store");
-    std::fs::remove_dir_all(&store)?;
-    std::fs::create_dir(&store)?;
-    let unpacked = Command::new("tar")
-        .arg("-xJf")
-        .arg(path)
-        .arg("-C")
-        .arg(&store)
-        .status()?;
-    assert!(unpacked.success(), "tar unpacks {}", path.display());
-    Ok(())
 }
 
 /// How many messages there are in `seqs`, and their digest.

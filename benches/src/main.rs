@@ -20,6 +20,9 @@ struct Arguments {
     /// The nats-server to compare with.
     #[arg(long)]
     peer: Option<PathBuf>,
+    /// The mosquitto that also runs the `scale/mqtt/r1/…` scenarios.
+    #[arg(long)]
+    mosquitto: Option<PathBuf>,
     /// Run nats-server with `sync_interval: always`, in the cases that do not set an interval.
     #[arg(long, requires = "peer")]
     peer_sync_always: bool,
@@ -79,20 +82,21 @@ fn run(program: &Program, case: &Case, load: &Load) -> Result<Sample> {
 }
 
 /// Runs `scenario` once on each server, and prints its figures. nats-server may fail to finish.
-fn compare(scenario: &Scenario, ours: &Program, peer: Option<&Program>, percent: usize) -> Result<()> {
-    let run = |program| {
+fn compare(scenario: &Scenario, ours: &Program, peer: Option<&Program>, arguments: &Arguments) -> Result<()> {
+    let run = |program, mosquitto| {
         let mut run = Run {
-            percent,
+            percent: arguments.percent,
             peer: peer.cloned(),
+            mosquitto,
             figures: Vec::new(),
         };
         let server = Server::start_for_scenario(program, scenario.is_replicated, scenario.config);
         let outcome = server.and_then(|server| (scenario.run)(server, &mut run));
         (run.figures, outcome)
     };
-    let (figures, outcome) = run(ours);
+    let (figures, outcome) = run(ours, arguments.mosquitto.clone());
     let compared = peer.filter(|_| !scenario.is_ours_only);
-    let (peer_figures, peer_outcome) = compared.map_or_else(|| (Vec::new(), Ok(())), run);
+    let (peer_figures, peer_outcome) = compared.map_or_else(|| (Vec::new(), Ok(())), |peer| run(peer, None));
     say(&figure_lines(scenario.name, &figures, &peer_figures));
     if let Err(error) = peer_outcome {
         say(&format!("nats-server got no further: {error:#}\n"));
@@ -141,7 +145,7 @@ fn main() -> Result<()> {
             .iter()
             .any(|prefix| scenario.name.starts_with(prefix))
         {
-            compare(scenario, &ours, peer.as_ref(), arguments.percent)?;
+            compare(scenario, &ours, peer.as_ref(), &arguments)?;
         }
     }
     if let Some(path) = &arguments.json {

@@ -18,6 +18,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time allowed for a cluster's first election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
+fn proc_file(pid: u32, name: &str) -> String {
+    std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default()
+}
+
+/// CPU time used by a process, in microseconds.
+pub(crate) fn cpu_us_of(pid: u32) -> f64 {
+    let stat = proc_file(pid, "stat");
+    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
+    let ticks: f64 = fields
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .filter_map(|f| f.parse::<f64>().ok())
+        .sum();
+    // A clock tick is ten milliseconds on Linux.
+    ticks * 10_000.0
+}
+
+/// The number after `name` in a process's file in `/proc`.
+pub(crate) fn proc_field_of(pid: u32, file: &str, name: &str) -> f64 {
+    let text = proc_file(pid, file);
+    let line = text.lines().find_map(|l| l.strip_prefix(name));
+    let number = line.and_then(|l| l.split_whitespace().next()?.parse().ok());
+    number.unwrap_or(0.0)
+}
+
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
@@ -125,7 +151,7 @@ impl Server {
     }
 
     /// This server and the rest of its cluster.
-    fn members(&self) -> impl Iterator<Item = &Self> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.others)
     }
 
@@ -249,35 +275,18 @@ impl Server {
         self.members().map(Self::log).collect()
     }
 
-    fn proc_file(&self, name: &str) -> String {
-        std::fs::read_to_string(format!("/proc/{}/{name}", self.inner.process().id())).unwrap_or_default()
+    pub(crate) fn pid(&self) -> u32 {
+        self.inner.process().id()
     }
 
     /// CPU time used by the server and the rest of its cluster, in microseconds.
     #[must_use]
     pub fn cpu_us(&self) -> f64 {
-        self.members().map(Self::own_cpu_us).sum()
+        self.members().map(|member| cpu_us_of(member.pid())).sum()
     }
 
-    fn own_cpu_us(&self) -> f64 {
-        let stat = self.proc_file("stat");
-        let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-        let ticks: f64 = fields
-            .split_whitespace()
-            .skip(11)
-            .take(2)
-            .filter_map(|f| f.parse::<f64>().ok())
-            .sum();
-        // A clock tick is ten milliseconds on Linux.
-        ticks * 10_000.0
-    }
-
-    /// The number after `name` in a file of `/proc`.
     fn proc_field(&self, file: &str, name: &str) -> f64 {
-        let text = self.proc_file(file);
-        let line = text.lines().find_map(|l| l.strip_prefix(name));
-        let number = line.and_then(|l| l.split_whitespace().next()?.parse().ok());
-        number.unwrap_or(0.0)
+        proc_field_of(self.pid(), file, name)
     }
 
     /// Bytes that the server and the rest of its cluster have written to disk, or to the page cache on their way there.

@@ -1,10 +1,12 @@
-//! Scenarios with thousands of streams, large removals, overload and a migration. Each takes minutes, and yields several figures.
+//! Scenarios with thousands of streams, large removals, overload, MQTT fleets and a migration. Each takes minutes, and yields several figures.
 
 mod migrate;
+mod mqtt;
 mod overload;
 mod storage;
 mod streams;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -63,6 +65,17 @@ const fn migration(name: &'static str, is_replicated: bool) -> Scenario {
     }
 }
 
+const fn for_mqtt(
+    name: &'static str,
+    is_replicated: bool,
+    run: fn(Server, &mut Run) -> Result<()>,
+) -> Scenario {
+    Scenario {
+        config: mqtt::CONFIG,
+        ..scenario(name, is_replicated, run)
+    }
+}
+
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     scenario("scale/r1/streams", false, streams::many),
@@ -77,6 +90,16 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("scale/r3/flood", true, overload::flood),
     migration("scale/r1/migrate", false),
     migration("scale/r3/migrate", true),
+    for_mqtt("scale/mqtt/r1/fleet", false, mqtt::fleet),
+    for_mqtt("scale/mqtt/r3/fleet", true, mqtt::fleet),
+    for_mqtt("scale/mqtt/r1/subscriptions", false, mqtt::subscriptions),
+    for_mqtt("scale/mqtt/r3/subscriptions", true, mqtt::subscriptions),
+    for_mqtt("scale/mqtt/r1/retained", false, mqtt::retained),
+    for_mqtt("scale/mqtt/r3/retained", true, mqtt::retained),
+    Scenario {
+        is_ours_only: true,
+        ..for_mqtt("scale/mqtt/r3/group", true, mqtt::group)
+    },
 ];
 
 /// The size and the results of a scenario's run.
@@ -86,6 +109,8 @@ pub struct Run {
     pub percent: usize,
     /// The nats-server, if one was given.
     pub peer: Option<Program>,
+    /// The mosquitto, if one was given.
+    pub mosquitto: Option<PathBuf>,
     /// The figures so far, with their names.
     pub figures: Vec<(String, f64)>,
 }

@@ -63,12 +63,13 @@ impl Broker {
             self.counters.stale_connections.fetch_add(1, Ordering::Relaxed);
         }
         natterjack_net::debug!("{label} - Client connection closed: {}", reason.text());
+        // Before the event, whose subscribers may look the connection up.
+        self.record_closed(conn, subs);
         if conn.is_logged_in.load(Ordering::Relaxed) {
             system::on_closed(self, conn, reason);
         } else {
             system::on_closed_without_account(self, conn, reason);
         }
-        self.record_closed(conn, subs);
         let mut conns = self.conns.open.lock();
         conns.remove(&conn.id);
         if conns.is_empty() {

@@ -73,14 +73,7 @@ const METRICS: [Metric; 7] = [
 ];
 
 pub(super) fn put(page: &mut Metrics, server: &Server) {
-    let Some(accounts) = server
-        .mqtt
-        .get()
-        .map(|mqtt| mqtt.stats())
-        .filter(|all| !all.is_empty())
-    else {
-        return;
-    };
+    let accounts = server.mqtt.get().map(|mqtt| mqtt.stats()).unwrap_or_default();
     for (name, help, label, samples) in METRICS {
         page.begin(name, help);
         for stats in &accounts {

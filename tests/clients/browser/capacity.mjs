@@ -79,7 +79,7 @@ const cases = {
       for (const topic of ["jobs/a", "jobs/b"]) await mosquitto("mosquitto_pub", "-t", topic, "-m", "x");
       const page = await open(server, "#/mqtt");
       await page.getByRole("link", { name: MARKUP }).waitFor();
-      await row(page, /absent 1 2/i);
+      await row(page, /not connected 1 2/);
       await row(page, /workers\/jobs\/#.* 2 0 of 1/);
       await inspect(page, "mqtt");
       await close(page);

@@ -116,7 +116,7 @@ async def case_properties_are_headers_and_back() -> None:
             await client.publish("out", b"21", qos, UserProperty=pairs, ContentType="text/plain", CorrelationData=b"\0\xff", PayloadFormatIndicator=1)
             got = (await page.message()).properties
             assert (got.UserProperty, got.ContentType, got.CorrelationData, got.PayloadFormatIndicator) == (pairs, "text/plain", b"\0\xff", 1)
-            headers = (await inbox.next_msg(WAIT_SECONDS)).headers
+            headers = (await inbox.next_msg(WAIT_SECONDS)).headers or {}
             assert (headers["Content-Type"], headers["Natterjack-Mqtt-Correlation"]) == ("text/plain", "AP8="), headers
         await nc.publish("out", b"22", headers={"unit": "F", "Content-Type": "text/csv", "Nats-Msg-Id": "1"})
         got = (await page.message()).properties

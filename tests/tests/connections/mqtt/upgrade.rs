@@ -1,16 +1,26 @@
-//! The MQTT state that a released version stored carries on.
+//! The MQTT state that a released version or nats-server stored carries on.
 
 use std::path::Path;
 
 use natterjack_mqtt::QoS;
-use natterjack_tests::{Outcome, Server};
+use natterjack_tests::{Outcome, Server, finish, server_binary};
 
 use crate::mqtt::{CONFIG, Client, address, text};
 
-async fn open() -> Outcome<(Server, String)> {
+/// The folders of the samples.
+const RELEASED: &str = "57f54724";
+const NATS_SERVER: &str = "nats-server";
+
+async fn open(origin: &str) -> Outcome<(Server, String)> {
     let mut server = Server::with_config(CONFIG).await?;
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("stores/57f54724/mqtt.tar.xz");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stores/{origin}/mqtt.tar.xz"));
     server.replace_store(&archive).await?;
+    if origin == NATS_SERVER {
+        let [from, to] = ["old", "store"].map(|name| server.dir().join(name).display().to_string());
+        std::fs::rename(&to, &from)?;
+        let done = finish(&server_binary()?, &["import", &from, "--to", &to]).await?;
+        assert!(done.status.success(), "{done:?}");
+    }
     server.restart().await?;
     let at = address(&server).await?;
     Ok((server, at))
@@ -19,7 +29,12 @@ async fn open() -> Outcome<(Server, String)> {
 #[tokio::test]
 #[ignore = "needs tar and xz"]
 async fn stored_sessions_resume() -> Outcome {
-    let (_server, at) = open().await?;
+    resume(RELEASED).await?;
+    resume(NATS_SERVER).await
+}
+
+async fn resume(origin: &str) -> Outcome {
+    let (_server, at) = open(origin).await?;
     let (mut sender, _) = Client::join(&at, "sender", false).await?;
     sender.store("a/3", "6").await?;
     let (mut panel, was_there) = Client::join(&at, "panel", false).await?;
@@ -40,7 +55,12 @@ async fn stored_sessions_resume() -> Outcome {
 #[tokio::test]
 #[ignore = "needs tar and xz"]
 async fn a_stored_session_resumes_with_mqtt_5() -> Outcome {
-    let (_server, at) = open().await?;
+    resume_with_mqtt_5(RELEASED).await?;
+    resume_with_mqtt_5(NATS_SERVER).await
+}
+
+async fn resume_with_mqtt_5(origin: &str) -> Outcome {
+    let (_server, at) = open(origin).await?;
     let mut panel = Client::open(&at).await?;
     panel
         .send(0x10, &[text("MQTT"), vec![5, 0, 0, 0, 0], text("panel")].concat())
@@ -57,7 +77,7 @@ async fn a_stored_session_resumes_with_mqtt_5() -> Outcome {
 #[tokio::test]
 #[ignore = "needs tar and xz"]
 async fn a_message_acknowledged_out_of_order_stays_acknowledged() -> Outcome {
-    let (_server, at) = open().await?;
+    let (_server, at) = open(RELEASED).await?;
     let (mut client, _) = Client::join(&at, "gap", false).await?;
     assert_eq!(client.take().await?, "open");
     Client::join(&at, "", true).await?.0.store("t", "new").await?;

@@ -15,6 +15,8 @@ use crate::jetstream::now_ms;
 /// Longest wait, and the least time between two of one publisher. Subscribers can so take 5 % of its time at most.
 const WAIT: Duration = Duration::from_millis(50);
 const INTERVAL_MS: u64 = 1_000;
+/// Delay of a connection's first message, which could overtake a SUBSCRIBE that another task has yet to read.
+const FIRST_DELAY: Duration = Duration::from_millis(1);
 /// Most connections that store subscriptions at a time, which bounds the memory and the requests of a fleet that
 /// connects at once. One that has waited this long for its turn goes ahead.
 const STORING_MAX: usize = 256;
@@ -43,6 +45,7 @@ impl Default for Subscribing {
 pub(crate) struct Turn {
     counted_in: Option<Arc<Subscribing>>,
     permit: Option<OwnedSemaphorePermit>,
+    has_published: bool,
     next_wait_ms: u64,
 }
 
@@ -60,7 +63,7 @@ impl Turn {
             Packet::Publish(publish)
                 if publish.qos > QoS::AtMostOnce
                     && self.counted_in.is_none()
-                    && all.count.load(Ordering::Acquire) > 0
+                    && (!self.has_published || all.count.load(Ordering::Acquire) > 0)
                     && now_ms() >= self.next_wait_ms =>
             {
                 self.next_wait_ms = now_ms() + INTERVAL_MS;
@@ -73,6 +76,9 @@ impl Turn {
 
     /// Waits for a subscriber's turn, or for the subscriptions of others.
     pub(crate) async fn wait(&mut self, all: &Subscribing) {
+        if self.counted_in.is_none() && !std::mem::replace(&mut self.has_published, true) {
+            tokio::time::sleep(FIRST_DELAY).await;
+        }
         let finished = all.finished.notified();
         if self.counted_in.is_some() {
             let permit = tokio::time::timeout(TURN_WAIT, Arc::clone(&all.storing).acquire_owned()).await;

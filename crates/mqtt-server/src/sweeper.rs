@@ -156,7 +156,7 @@ impl Task {
         }
     }
 
-    /// Returns whether more is due at once.
+    /// Returns whether jobs are left, so that the next round should start immediately.
     async fn round(&mut self, stream: LedStream) -> Result<bool, Failure> {
         let requester = &mut self.requester;
         requester.port.flush().await;
@@ -205,7 +205,7 @@ impl Task {
         while let Some((job, outcome)) = outcomes.next().await {
             self.is_current = false;
             match outcome {
-                // After a conflict, the client is back.
+                // A conflict means that the client has reconnected, so the job is obsolete.
                 Err(failure) if failure.kind != FailureKind::Conflict => result = Err(failure),
                 _ => self.sweeper.complete(&job),
             }

@@ -41,7 +41,7 @@ async fn store_retained(
 
 /// Whether `message` changes the retained messages.
 pub(crate) fn is_retained(message: &Message<'_>) -> bool {
-    // Sparkplug forbids the retain flag on a birth, and nats-server keeps nothing of such a message.
+    // A Sparkplug birth message is retained as a certificate, unless it has the retain flag, which Sparkplug forbids.
     message.retain != sparkplug::is_birth(message.subject)
 }
 

@@ -142,7 +142,7 @@ pub enum Request<'a> {
 pub enum Reply {
     Done,
     Sequence(u64),
-    /// The stream has dropped the message for its id, and has the first at this sequence.
+    /// The stream has dropped the message as a duplicate of the one at this sequence.
     Duplicate(u64),
     Messages {
         messages: Vec<StoredMessage>,
@@ -198,7 +198,7 @@ pub enum FailureKind {
     NoStream,
     /// No such consumer, or no such message to delete.
     NotFound,
-    /// Another writer was first.
+    /// A conditional write or a consumer update has lost to another writer.
     Conflict,
     /// A limit of the account or the server is reached.
     Full,
@@ -240,7 +240,7 @@ pub enum Event {
     Claimed(u64),
     /// The session's record or consumers may be gone.
     Verify,
-    /// A consumer whose name begins like the session's is gone.
+    /// The named consumer, which may belong to this session, was deleted.
     ConsumerDeleted(String),
 }
 
@@ -291,7 +291,7 @@ pub trait Backend {
     /// Receives the deliveries on `subject` as events with `tag`.
     fn listen(&mut self, subject: &str, tag: u32);
     fn unlisten(&mut self, subject: &str);
-    /// Acknowledges a delivery, or with a `body` answers it in another way.
+    /// Publishes `body` to an ack subject: empty for an ack, or a nak or progress report.
     fn answer(&mut self, ack: &[u8], body: &[u8]);
 
     fn route(&mut self, message: &Message<'_>, routing: Routing<'_>);

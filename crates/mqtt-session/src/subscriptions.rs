@@ -33,7 +33,7 @@ pub(crate) struct Subscription {
     /// The first queued message of each of its [`parts`]. The session's consumer also delivers earlier ones, if it is
     /// behind and other sessions have kept them.
     pub(crate) starts: [u64; 2],
-    /// Whether the last connection ended before the client had all retained messages.
+    /// Whether the client has yet to acknowledge all retained messages, so that the next connection must resend them.
     pub(crate) is_retained_due: bool,
     /// Whether the client has changed it to QoS 0, which takes effect when the queue is empty. Not stored.
     pub(crate) is_downgraded: bool,

@@ -80,7 +80,7 @@ pub struct Summary {
 /// Work on one session. Jobs for different sessions may run at the same time.
 #[derive(Debug)]
 pub enum Job {
-    /// Finish what is due of the record at this sequence.
+    /// Publish the due will of the session record at `sequence`, and delete the session if it has expired.
     Settle { hash: String, sequence: u64 },
     /// Drop the `excess` oldest messages of the consumer with `config`.
     Trim {

@@ -40,7 +40,7 @@ impl Subscriber {
         self.watch.store(watch, Ordering::Relaxed);
     }
 
-    /// Whether a consumer delivers the message: the session's, or in a group that of the members with QoS 1. That is
+    /// Whether a JetStream consumer of the session or shared group delivers the message, so the router must not. That is
     /// not so for a stream import, since only the exporting account stores the message.
     fn is_delivered_by_consumer(
         &self,

@@ -51,7 +51,7 @@ pub struct Stats {
     pub account: Arc<str>,
     /// The connections to this server with MQTT 3.1.1, and with MQTT 5.
     pub connections: [usize; 2],
-    /// Of all servers. Only the leader of the session stream has it.
+    /// Session and group counts of the whole cluster. Only the leader of the session stream has them.
     pub summary: Option<Summary>,
     pub wills_published: u64,
     pub sessions_expired: u64,

@@ -38,7 +38,7 @@ impl MqttAccount {
         server_subject("sweeper", &hash(&self.session_prefix))
     }
 
-    /// The subject on which a server announces that it has created a stream, in place of one that may have had consumers.
+    /// The subject on which a server announces that it has created an MQTT stream, so that sessions recreate their consumers.
     pub(crate) fn created_subject(&self) -> String {
         server_subject("created", &hash(&self.session_prefix))
     }

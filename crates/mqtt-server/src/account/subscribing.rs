@@ -40,7 +40,7 @@ impl Default for Subscribing {
     }
 }
 
-/// One connection's part in that.
+/// One connection's entry in [`Subscribing`], and when its publishes may next be delayed.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     counted_in: Option<Arc<Subscribing>>,
@@ -50,7 +50,7 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    /// Returns whether `packet` has to [`wait`](Self::wait).
+    /// Registers a SUBSCRIBE as pending. Returns whether the caller must call [`Self::wait`] before handling `packet`.
     #[inline]
     pub(crate) fn on_packet(&mut self, all: &Arc<Subscribing>, packet: &Packet<'_>) -> bool {
         match packet {
@@ -74,7 +74,7 @@ impl Turn {
         false
     }
 
-    /// Waits for a subscriber's turn, or for the subscriptions of others.
+    /// A subscriber waits for a permit to store its subscriptions; a publisher waits for pending subscriptions.
     pub(crate) async fn wait(&mut self, all: &Subscribing) {
         if self.counted_in.is_none() && !std::mem::replace(&mut self.has_published, true) {
             tokio::time::sleep(FIRST_DELAY).await;

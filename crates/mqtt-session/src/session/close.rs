@@ -109,7 +109,7 @@ impl Session {
     async fn end_connection(&mut self, client: &mut impl Client) -> Result<(), Failure> {
         self.mark_retained_due();
         self.record.left_ms = Some(client.wall_ms());
-        // A reload may have taken the permission since CONNECT.
+        // A configuration reload may have revoked the permission to publish the will since CONNECT.
         self.record
             .will
             .take_if(|will| !client.may_publish(will.subject.as_bytes()));

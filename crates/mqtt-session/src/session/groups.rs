@@ -32,7 +32,7 @@ pub(super) struct Member {
     tag: u32,
     /// Whether the consumer is known to exist, and if so whether it keeps the order.
     is_ordered: Option<bool>,
-    /// Messages that were asked for and have not arrived.
+    /// The number of messages that outstanding pull requests have yet to deliver.
     requested: usize,
     /// When the last pull has surely ended, or the pause after a failed one does.
     until_ms: Option<u64>,

@@ -77,7 +77,7 @@ impl Unreleased {
         }
     }
 
-    /// Marks a message as released. Returns its entry, with the cached copy moved into it.
+    /// Records the PUBREL for packet `id`. Returns the entry, and takes its message out of the cache.
     fn release(&mut self, id: u16) -> Option<Entry> {
         let entry = self.entries.get_mut(&id).filter(|entry| !entry.is_released)?;
         entry.is_released = true;

@@ -14,7 +14,7 @@ use crate::host::{Access, Client, Failure, FailureKind, Live, Reply, Request, St
 use crate::record::{Record, Role};
 use crate::subscriptions::{Key, State, Subscription, group_name, is_shared, key_of, named_parts, parts};
 
-/// Longest delay of SUBACK for the first retained messages, which then follow it directly.
+/// How long SUBACK waits for the first batch of retained messages, so that they can be sent right after it.
 const RETAINED_WAIT_MS: u64 = 1_000;
 
 /// A subscription that was added or replaced, and is not stored yet.

@@ -4,21 +4,10 @@
 //! therefore agree on the settings, whatever their own configuration says.
 
 use natterjack_jsapi::consumer::ConsumerConfig;
-use natterjack_jsapi::extensions::{ConsumerPolicy, DEAD_LETTER, POLICY_PREFIX, PREFIX};
+use natterjack_jsapi::extensions::{ConsumerPolicy, DEAD_LETTER, POLICY_PREFIX, PREFIX, matches};
 use natterjack_jsapi::stream::StreamConfig;
 
 use crate::loops::returns_to_consumer;
-
-/// Whether `name` matches `pattern`, in which `*` stands for any text.
-fn matches(pattern: &str, name: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else {
-        return pattern == name;
-    };
-    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = name.strip_prefix(head).and_then(|name| name.strip_suffix(tail));
-    let after = |name, part| str::split_once(name, part).map(|(_, after)| after);
-    inner.is_some_and(|inner| middle.split('*').try_fold(inner, after).is_some())
-}
 
 /// The policies for the consumers of one stream.
 #[derive(Debug, Clone, Copy)]

@@ -23,6 +23,7 @@ pub mod mqtt;
 pub mod publish_limits;
 pub mod redrive;
 mod status;
+pub mod tier;
 #[doc(hidden)]
 pub mod worker;
 
@@ -66,6 +67,19 @@ pub const TOKEN_MAX: u8 = 64;
 const TEXT_BYTES_MAX: usize = 1024;
 /// Subjects on which servers talk to each other.
 const INTERNAL_PREFIXES: [&str; 7] = ["$JS.", "$JSC.", "$SYS.", "$NRG.", "$MQTT.", "$GR.", "$LDS."];
+
+/// Whether `name` matches the `pattern` of a policy, in which `*` stands for any text.
+#[doc(hidden)]
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = name.strip_prefix(head).and_then(|name| name.strip_suffix(tail));
+    let after = |name, part| str::split_once(name, part).map(|(_, after)| after);
+    inner.is_some_and(|inner| middle.split('*').try_fold(inner, after).is_some())
+}
 
 /// A setting that is unknown, has a bad value, or does not fit its consumer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

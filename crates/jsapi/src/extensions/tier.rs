@@ -1,0 +1,380 @@
+//! Tiered storage: the stream settings, and the requests `STREAM.TIER`, `TIER.LIST` and `TIER.RESTORE`.
+//!
+//! The settings travel in the stream's `metadata`, so every client can set them.
+//!
+//! ```
+//! use natterjack_jsapi::extensions::tier::TierSettings;
+//! use natterjack_jsapi::stream::StreamConfig;
+//!
+//! let mut settings = TierSettings::default();
+//! settings.tier = Some("cold".to_owned());
+//! settings.local_bytes = Some(1 << 30);
+//! let mut config = StreamConfig::default();
+//! settings.write_to(&mut config.metadata);
+//! assert_eq!(config.metadata["natterjack.tier"], "cold");
+//! assert_eq!(TierSettings::parse(&config.metadata), Ok(settings));
+//! ```
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{OFF, SettingError};
+use crate::json::go_struct;
+use crate::stream::{Retention, Storage, StreamConfig};
+use crate::{GoTime, Nanos};
+
+/// Metadata key of [`TierSettings::tier`].
+pub const TIER: &str = "natterjack.tier";
+/// Metadata key of [`TierSettings::local_age`].
+pub const LOCAL_AGE: &str = "natterjack.local_age";
+/// Metadata key of [`TierSettings::local_bytes`].
+pub const LOCAL_BYTES: &str = "natterjack.local_bytes";
+/// The metadata keys of all settings.
+pub const KEYS: [&str; 3] = [TIER, LOCAL_AGE, LOCAL_BYTES];
+/// Metadata key of an [incoming](super::incoming) stream that is being restored. Its value is [`SavedStream::id`]. Only
+/// the server sets it.
+#[doc(hidden)]
+pub const RESTORING: &str = "natterjack.restoring";
+
+/// API call that takes an optional [`TierRequest`] and returns a [`TierStatus`], before `.<stream>`.
+pub const STREAM_TIER: &str = "STREAM.TIER";
+/// API call that takes a [`ListRequest`] and returns [`SavedStreams`].
+pub const TIER_LIST: &str = "TIER.LIST";
+/// API call that takes a [`RestoreRequest`] and returns [`SavedStreams`].
+pub const TIER_RESTORE: &str = "TIER.RESTORE";
+
+/// [`TierStatus::state`] while the bucket works.
+pub const OK: &str = "ok";
+/// [`TierStatus::state`] while saving or reading fails. The server keeps trying.
+pub const FAILING: &str = "failing";
+/// [`TierStatus::state`] once another cluster owns the stream's objects. The stream is never saved again.
+pub const FENCED: &str = "fenced";
+
+/// Where a stream is saved, and how much of it stays on the servers' disks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierSettings {
+    /// The name of a tier in the server's configuration. Alone, it makes a continuous backup.
+    pub tier: Option<String>,
+    /// Saved messages that are older leave the disk.
+    pub local_age: Option<Duration>,
+    /// Saved messages leave the disk, except for this many of the newest bytes.
+    pub local_bytes: Option<u64>,
+}
+
+fn is_off(value: &str) -> bool {
+    matches!(value.trim(), OFF | "")
+}
+
+/// Parses a size. As in the server's configuration, `K` is 1000, and `KB` and `KiB` are 1024.
+fn parse_bytes(text: &str) -> Option<u64> {
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
+    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
+    let unit = unit.trim().to_ascii_lowercase();
+    let factor = match unit.as_bytes() {
+        [] | b"b" => 1,
+        [prefix, suffix @ ..] => {
+            let power = (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix)?.0;
+            match suffix {
+                [] => 1000_u128.pow(power),
+                b"b" | b"i" | b"ib" => 1024_u128.pow(power),
+                _ => return None,
+            }
+        }
+    };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scaled: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let bytes = i64::try_from(scaled.checked_mul(factor)? / divisor).ok()?;
+    u64::try_from(bytes).ok()
+}
+
+/// Parses a duration as Go does, or a whole number of days.
+fn parse_age(text: &str) -> Option<Duration> {
+    let nanos = match text.strip_suffix('d') {
+        Some(days) => days.parse::<i64>().ok()?.checked_mul(24 * 3600 * 1_000_000_000)?,
+        None => Nanos::parse(text).ok()?.0,
+    };
+    u64::try_from(nanos).ok().map(Duration::from_nanos)
+}
+
+impl TierSettings {
+    /// Reads the settings from a stream's metadata.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub fn parse(metadata: &BTreeMap<String, String>) -> Result<Self, SettingError> {
+        let mut settings = Self::default();
+        for key in KEYS {
+            metadata
+                .get(key)
+                .map_or(Ok(()), |value| settings.set(key, value))?;
+        }
+        Ok(settings)
+    }
+
+    /// Changes the setting with the metadata key `key`. The value `none` removes it.
+    ///
+    /// # Errors
+    /// The key is unknown, or the value is invalid.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        let text = (!is_off(value)).then(|| value.trim());
+        let invalid = |expected| SettingError::new(key, format!("{value:?} is not {expected}"));
+        match key {
+            TIER => self.tier = text.map(str::to_owned),
+            LOCAL_AGE => {
+                let age = |text| parse_age(text).filter(|age| !age.is_zero());
+                let parse = |text| age(text).ok_or_else(|| invalid("a positive duration, such as 24h"));
+                self.local_age = text.map(parse).transpose()?;
+            }
+            LOCAL_BYTES => {
+                let bytes = |text| parse_bytes(text).filter(|bytes| *bytes > 0);
+                let parse = |text| bytes(text).ok_or_else(|| invalid("a positive size, such as 10GB"));
+                self.local_bytes = text.map(parse).transpose()?;
+            }
+            _ => return Err(SettingError::new(key, "unknown setting")),
+        }
+        Ok(())
+    }
+
+    /// The settings that are set, as metadata keys and values.
+    pub fn entries(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
+        let age = |age: Duration| Nanos(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)).to_string();
+        let values = [
+            self.tier.clone(),
+            self.local_age.map(age),
+            self.local_bytes.map(|bytes| bytes.to_string()),
+        ];
+        KEYS.into_iter()
+            .zip(values)
+            .filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// Writes the settings that are set into a stream's metadata. An update keeps the others as they are: to remove one,
+    /// set its key to `none`.
+    pub fn write_to(&self, metadata: &mut BTreeMap<String, String>) {
+        metadata.extend(self.entries().map(|(key, value)| (key.to_owned(), value)));
+    }
+
+    /// Whether saved messages leave the disk.
+    #[must_use]
+    pub const fn has_local_limit(&self) -> bool {
+        self.local_age.is_some() || self.local_bytes.is_some()
+    }
+
+    /// The settings in force for the stream `config` in `account`. Each comes from the stream's metadata, or else from the
+    /// first matching policy that has it. Policies skip what the stream cannot have.
+    ///
+    /// `current` are the settings so far. They stay if nothing names a tier, so that a server with an outdated
+    /// configuration cannot delete the stream's backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn effective(
+        config: &StreamConfig,
+        account: &str,
+        policies: &[StreamPolicy],
+        current: &Self,
+    ) -> Self {
+        let is_match = |policy: &&StreamPolicy| {
+            super::matches(&policy.account, account) && super::matches(&policy.stream, &config.name)
+        };
+        let mut settings = Self::default();
+        for policy in policies.iter().filter(is_match) {
+            settings.tier = settings.tier.or_else(|| policy.settings.tier.clone());
+            settings.local_age = settings.local_age.or(policy.settings.local_age);
+            settings.local_bytes = settings.local_bytes.or(policy.settings.local_bytes);
+        }
+        if settings.tier.is_none() && !config.metadata.contains_key(TIER) {
+            settings = current.clone();
+        }
+        for (key, value) in KEYS.iter().filter_map(|key| config.metadata.get_key_value(*key)) {
+            // Earlier versions have stored any value.
+            let _invalid = settings.set(key, value);
+        }
+        if settings.tier.is_none() || config.storage == Storage::Memory {
+            return Self::default();
+        }
+        if offload_obstacle(config).is_some() {
+            (settings.local_age, settings.local_bytes) = (None, None);
+        }
+        settings
+    }
+}
+
+/// The feature of `config` that reads old messages while the stream is written, so that they must stay on disk.
+#[doc(hidden)]
+#[must_use]
+pub fn offload_obstacle(config: &StreamConfig) -> Option<&'static str> {
+    let features = [
+        (config.retention == Retention::WorkQueue, "work-queue retention"),
+        (config.retention == Retention::Interest, "interest retention"),
+        (config.allow_msg_schedules, "message schedules"),
+        (config.allow_msg_ttl, "message TTLs"),
+        (config.allow_msg_counter, "counters"),
+    ];
+    features
+        .into_iter()
+        .find_map(|(is_used, name)| is_used.then_some(name))
+}
+
+/// An entry of the server's `stream_policies`. In a pattern, `*` stands for any text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamPolicy {
+    /// Pattern of account names.
+    pub account: String,
+    /// Pattern of stream names.
+    pub stream: String,
+    /// The settings.
+    pub settings: TierSettings,
+}
+
+impl Default for StreamPolicy {
+    fn default() -> Self {
+        Self {
+            account: "*".to_owned(),
+            stream: "*".to_owned(),
+            settings: TierSettings::default(),
+        }
+    }
+}
+
+go_struct! {
+    /// The body of `STREAM.TIER`.
+    #[non_exhaustive]
+    pub struct TierRequest: "TierRequest" {
+        /// Deletes the messages that neither the bucket nor the leader's disk has intact, so that readers and saving go on.
+        drop_lost: bool => "drop_lost", omit;
+    }
+}
+
+go_struct! {
+    /// The response to `STREAM.TIER`, from the stream's leader.
+    #[non_exhaustive]
+    pub struct TierStatus: "TierStatus" {
+        /// The tier's name; empty if the stream has none.
+        tier: String => "tier", keep;
+        /// The stream's id in the bucket.
+        id: String => "id", omit;
+        /// [`OK`], [`FAILING`] or [`FENCED`].
+        state: String => "state", keep;
+        /// Why the state is not [`OK`].
+        error: String => "error", omit;
+        /// What the stream does besides saving: `restoring`, `downloading` or `removing`.
+        activity: String => "activity", omit;
+        /// The recovery point: a restore brings back the messages up to this one.
+        saved_seq: u64 => "saved_seq", keep;
+        /// When the stream had that state.
+        saved_time: GoTime => "saved_time", keep;
+        /// Age of the oldest change that is not saved; 0 if there is none.
+        unsaved_age: Nanos => "unsaved_age", keep;
+        /// The tier's `upload_interval`.
+        upload_interval: Nanos => "upload_interval", keep;
+        /// The stream's last sequence.
+        last_seq: u64 => "last_seq", keep;
+        /// The messages from this sequence on are on the leader's disk.
+        first_local_seq: u64 => "first_local_seq", keep;
+        /// Size of the messages on the leader's disk.
+        local_bytes: u64 => "local_bytes", keep;
+        /// Number of objects with messages.
+        pieces: u64 => "pieces", keep;
+        /// Their size.
+        remote_bytes: u64 => "remote_bytes", keep;
+        /// Number of messages that `drop_lost` would delete.
+        lost: u64 => "lost", omit;
+        /// The setting `natterjack.local_age` in force.
+        local_age_limit: Nanos => "local_age_limit", omit;
+        /// The setting `natterjack.local_bytes` in force.
+        local_bytes_limit: u64 => "local_bytes_limit", omit;
+    }
+}
+
+go_struct! {
+    /// The body of `TIER.LIST`.
+    #[non_exhaustive]
+    pub struct ListRequest: "TierListRequest" {
+        /// The tier's name.
+        tier: String => "tier", keep;
+    }
+}
+
+go_struct! {
+    /// The body of `TIER.RESTORE`.
+    #[non_exhaustive]
+    pub struct RestoreRequest: "TierRestoreRequest" {
+        /// The tier's name.
+        tier: String => "tier", keep;
+        /// Only the streams of this account.
+        account: String => "account", omit;
+        /// Only the stream of this name.
+        stream: String => "stream", omit;
+        /// Only the stream with this id, if several have the same name.
+        id: String => "id", omit;
+    }
+}
+
+go_struct! {
+    /// A stream in a bucket.
+    #[non_exhaustive]
+    pub struct SavedStream: "SavedStream" {
+        /// Its account.
+        account: String => "account", keep;
+        /// Its name.
+        stream: String => "stream", keep;
+        /// Tells streams of the same name apart.
+        id: String => "id", keep;
+        /// Its last saved sequence.
+        saved_seq: u64 => "saved_seq", keep;
+        /// When the stream had that state.
+        saved_time: GoTime => "saved_time", keep;
+    }
+}
+
+go_struct! {
+    /// The response to `TIER.LIST` and `TIER.RESTORE`.
+    #[non_exhaustive]
+    pub struct SavedStreams: "SavedStreams" {
+        /// The streams, by account and name.
+        streams: Vec<SavedStream> => "streams", keep;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_as_people_write_them() {
+        for (text, bytes) in [
+            ("1048576", 1 << 20),
+            ("10GB", 10 << 30),
+            ("1.5 MiB", 3 << 19),
+            ("2k", 2000),
+        ] {
+            assert_eq!(parse_bytes(text), Some(bytes), "{text}");
+        }
+        assert_eq!(parse_age("7d"), parse_age("168h"));
+        let mut settings = TierSettings::default();
+        for text in ["0", "-1", "MB", "1.2.3", "1e9", "99999999PB", "5 bananas", "é"] {
+            for key in [LOCAL_BYTES, LOCAL_AGE] {
+                assert_eq!(settings.set(key, text).unwrap_err().key, key, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_stream_overrides_policies_and_outlives_them() {
+        let mut policy = StreamPolicy::default();
+        policy.settings.set(TIER, "cold").unwrap();
+        policy.settings.set(LOCAL_AGE, "1h").unwrap();
+        let (policies, none) = ([policy], TierSettings::default());
+        let mut config = StreamConfig::default();
+        let current = TierSettings::effective(&config, "A", &policies, &none);
+        assert_eq!(current, policies[0].settings);
+        assert_eq!(TierSettings::effective(&config, "A", &[], &current), current);
+        config.retention = Retention::WorkQueue;
+        assert!(!TierSettings::effective(&config, "A", &policies, &current).has_local_limit());
+        config.metadata.insert(TIER.into(), OFF.into());
+        assert_eq!(TierSettings::effective(&config, "A", &policies, &current), none);
+    }
+}

@@ -31,6 +31,7 @@
 
 mod batch;
 mod codec;
+mod cold;
 mod compat;
 mod crypto;
 mod damage;
@@ -56,6 +57,8 @@ mod worker;
 
 pub use batch::buffer_pool::Buffer;
 pub use batch::{Batch, BatchBuilder, Committed, EntryBody};
+#[doc(hidden)]
+pub use cold::{Cold, ColdSource, Meta, MetaRef};
 pub use crypto::{Cipher, Encryption, Key};
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use group::Log;

@@ -40,6 +40,9 @@ pub mod flags {
     pub const SKIP: u16 = 1 << 9;
     /// Stands for a message that is damaged beyond recovery.
     pub const LOST: u16 = 1 << 10;
+    /// Stands for a message whose headers and payload are offloaded.
+    #[doc(hidden)]
+    pub const STUB: u16 = 1 << 11;
     /// The bytes were overwritten; only the fixed part counts.
     pub const ERASED: u16 = 1 << 15;
 }

@@ -3,11 +3,13 @@
 
 use std::fmt::Debug;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use natterjack_subject::{Filter, FilterSet};
 
 use crate::batch::Committed;
+use crate::cold::{Cold, ColdSource, Meta, MetaRef};
 use crate::ids::{LogIndex, Seq};
 use crate::log::Snapshot;
 use crate::record::Message;
@@ -178,6 +180,86 @@ pub trait MsgStore: Send + Debug {
     /// Calls `each` with the messages from `from` on that match `filter`, in order, until it breaks. Much cheaper than
     /// repeated calls of [`MsgStore::next`].
     fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>);
+    /// The facts about a message, which never wait for a [`ColdSource`].
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    #[doc(hidden)]
+    fn meta(&self, seq: Seq) -> Result<Meta, LoadError> {
+        self.load(seq).map(Meta)
+    }
+    /// The facts about the first message from `from` on that matches `filter`.
+    #[doc(hidden)]
+    fn next_meta(&self, filter: &FilterSet, from: Seq) -> Option<Meta> {
+        self.next(filter, from).map(Meta)
+    }
+    /// Like [`MsgStore::scan`], with the facts about each message.
+    #[doc(hidden)]
+    fn scan_meta(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>) {
+        self.scan(filter, from, &mut |message| each(MetaRef(message.record())));
+    }
+    /// Like [`MsgStore::load`], for a stream whose messages may be offloaded.
+    ///
+    /// # Errors
+    /// The message exists, and is being fetched.
+    #[doc(hidden)]
+    fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold> {
+        Ok(self.load(seq))
+    }
+    /// Like [`MsgStore::next`], for a stream whose messages may be offloaded.
+    ///
+    /// # Errors
+    /// The next match exists, and is being fetched.
+    #[doc(hidden)]
+    fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
+        Ok(self.next(filter, from))
+    }
+    /// Like [`MsgStore::scan`], for a stream whose messages may be offloaded.
+    ///
+    /// # Errors
+    /// The scan has stopped at a match that is being fetched. `each` has had all earlier ones.
+    #[doc(hidden)]
+    fn try_scan(
+        &self,
+        filter: &FilterSet,
+        from: Seq,
+        each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Cold> {
+        self.scan(filter, from, each);
+        Ok(())
+    }
+    /// Sets where the bodies of offloaded messages come from. Without a source they stay [`Cold`].
+    #[doc(hidden)]
+    fn set_cold_source(&mut self, _source: Option<Arc<dyn ColdSource>>) {}
+    /// Lets background work replace the messages before `before` with stubs. The owner must have saved them elsewhere.
+    /// A lower value stops that, but brings nothing back: [`MsgStore::restore`] does. Opening or truncating the stream
+    /// resets it to zero.
+    #[doc(hidden)]
+    fn offload(&mut self, _before: Seq) {}
+    /// The first sequence from which no live message is a stub, or is about to become one by a running job. Takes
+    /// constant time.
+    #[doc(hidden)]
+    fn first_local(&self) -> Seq {
+        self.state().first_seq
+    }
+    /// The first live stub from `from` on.
+    #[doc(hidden)]
+    fn next_stub(&self, _from: Seq) -> Option<Seq> {
+        None
+    }
+    /// Like [`State::bytes`], without the headers and payloads that are offloaded. Takes constant time.
+    #[doc(hidden)]
+    fn local_bytes(&self) -> u64 {
+        self.state().bytes
+    }
+    /// The lowest sequence from which the messages take at most about `bytes`, counting stubs with their full size.
+    #[doc(hidden)]
+    fn start_of_newest(&self, _bytes: u64) -> Seq {
+        self.state().first_seq
+    }
+    /// Marks all stubs as damaged, because their source is gone. A replica then repairs them from its peers.
+    #[doc(hidden)]
+    fn abandon_stubs(&mut self) {}
     /// Last message at or before `up_to` that matches `filter`.
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq>;
     /// Like [`MsgStore::last_matching`], but faster if few subjects match and their messages are old.

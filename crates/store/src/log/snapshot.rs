@@ -206,6 +206,16 @@ impl Snapshot {
         }
     }
 
+    /// Like [`Self::scan`], with the bodies of offloaded messages in place of their stubs.
+    ///
+    /// # Errors
+    /// The scan has stopped at a message that is being fetched. `each` has had all earlier ones.
+    #[doc(hidden)]
+    pub fn try_scan(&self, from: Seq, each: &mut Each<'_>) -> Result<(), crate::Cold> {
+        self.scan(from, each);
+        Ok(())
+    }
+
     fn scan_segment(&self, segment: &Segment, from: Seq, each: &mut Each<'_>) -> ControlFlow<()> {
         let end = segment.end().min(self.tail_base);
         let mut cursor = Cursor::new(

@@ -1,0 +1,78 @@
+//! Reads of messages whose headers and payload may be elsewhere, such as in a bucket.
+//!
+//! The store keeps a *stub* of such a message: a record with its sequence, time, subject and size. These facts are always
+//! available, as a [`Meta`]. Reading the body asks the [`ColdSource`], and may return [`Cold`].
+
+use std::fmt::Debug;
+
+use crate::ids::Seq;
+use crate::record::{Message, RecordView};
+
+/// The message exists, but its body is not available yet. The stream's owner is woken when it is worth reading again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use = "the message is neither deleted nor the end of the stream"]
+pub struct Cold {
+    /// The message that the reader waits for.
+    pub seq: Seq,
+}
+
+/// Supplies the messages that the store has only stubs of.
+pub trait ColdSource: Debug + Send + Sync {
+    /// Returns message `seq` if it is at hand. Otherwise starts to fetch it, and wakes the stream's owner afterwards.
+    /// Never waits for the network.
+    fn get(&self, seq: Seq) -> Option<Message>;
+}
+
+/// What is known about a message without its body.
+#[derive(Debug, Clone)]
+pub struct Meta(pub(crate) Message);
+
+impl Meta {
+    /// Sequence.
+    #[must_use]
+    pub fn seq(&self) -> Seq {
+        self.0.seq()
+    }
+
+    /// When it was stored, nanoseconds since the epoch.
+    #[must_use]
+    pub fn ts_ns(&self) -> i64 {
+        self.0.ts_ns()
+    }
+
+    /// Subject.
+    #[must_use]
+    pub fn subject(&self) -> &[u8] {
+        self.0.subject()
+    }
+}
+
+impl From<Message> for Meta {
+    fn from(message: Message) -> Self {
+        Self(message)
+    }
+}
+
+/// A [`Meta`] that is borrowed for the duration of a scan's callback.
+#[derive(Debug, Clone, Copy)]
+pub struct MetaRef<'a>(pub(crate) RecordView<'a>);
+
+impl<'a> MetaRef<'a> {
+    /// Sequence.
+    #[must_use]
+    pub fn seq(self) -> Seq {
+        self.0.seq()
+    }
+
+    /// When it was stored, nanoseconds since the epoch.
+    #[must_use]
+    pub fn ts_ns(self) -> i64 {
+        self.0.ts_ns()
+    }
+
+    /// Subject.
+    #[must_use]
+    pub fn subject(self) -> &'a [u8] {
+        self.0.subject()
+    }
+}

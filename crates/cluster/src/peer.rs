@@ -20,6 +20,8 @@ pub const LEVEL_WORKERS: u32 = 6;
 pub const LEVEL_INCOMING: u32 = 7;
 /// The protocol level that introduced MQTT 5, and MQTT sessions with one consumer.
 pub const LEVEL_MQTT5: u32 = 8;
+/// The protocol level that introduced tiered storage, whose entries and stubs earlier versions cannot read.
+pub const LEVEL_TIERS: u32 = 9;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -51,6 +51,8 @@ mod segment;
 mod sorted;
 mod stats;
 mod store;
+#[doc(hidden)]
+pub mod stubs;
 mod subjects;
 mod traits;
 mod worker;

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use crate::ids::Seq;
+use crate::log::{Storage, accounted};
 
 /// Bytes before the subject of a record without time to live.
 pub const FIXED_BYTES: usize = 32;
@@ -120,6 +121,50 @@ pub fn encode(record: &NewRecord<'_>, out: &mut Vec<u8>) -> Option<usize> {
     Some(padded(len))
 }
 
+/// The length of a message's headers and payload, and in the lowest bit whether it has headers. This is all that its
+/// accounted size depends on, besides the subject. It is the payload of a stub.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct BodySize(pub(crate) u32);
+
+impl BodySize {
+    /// Returns `None` if no record can be that long.
+    pub(crate) fn check(encoded: u32) -> Option<Self> {
+        Some(Self(encoded)).filter(|size| size.len() < RECORD_BYTES_MAX)
+    }
+
+    pub(crate) const fn len(self) -> usize {
+        (self.0 >> 1) as usize
+    }
+
+    pub(crate) const fn has_headers(self) -> bool {
+        self.0 & 1 == 1
+    }
+}
+
+/// Length of a stub with padding.
+pub(crate) const fn stub_stride(subject_len: usize) -> usize {
+    padded(FIXED_BYTES + subject_len + size_of::<BodySize>())
+}
+
+/// Like [`encode`], for a stub.
+pub(crate) fn encode_stub(
+    seq: Seq,
+    ts_ns: i64,
+    subject: &[u8],
+    size: BodySize,
+    out: &mut Vec<u8>,
+) -> Option<usize> {
+    let stub = NewRecord {
+        seq,
+        ts_ns,
+        subject,
+        payload: &size.0.to_le_bytes(),
+        flags: flags::STUB,
+        ..NewRecord::default()
+    };
+    encode(&stub, out)
+}
+
 /// A record read back: a view of its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordView<'a> {
@@ -183,6 +228,37 @@ impl<'a> RecordView<'a> {
     #[must_use]
     pub fn flags(self) -> u16 {
         u16::from_le_bytes(field(self.bytes, 30))
+    }
+
+    /// Whether the record only stands for a message whose headers and payload are offloaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stub(self) -> bool {
+        self.flags() & flags::STUB != 0
+    }
+
+    /// Size of the headers and payload; for a stub, of those that it stands for.
+    pub(crate) fn body_size(self) -> BodySize {
+        if self.is_stub() {
+            return BodySize::check(u32::from_le_bytes(field(self.payload(), 0))).unwrap_or_default();
+        }
+        let len = u32::try_from(self.headers().len() + self.payload().len()).unwrap_or(0);
+        BodySize(len << 1 | u32::from(!self.headers().is_empty()))
+    }
+
+    /// Size of the message as nats-server counts it; for a stub, of the message that it stands for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accounted(self, storage: Storage) -> u64 {
+        let size = self.body_size();
+        // It matters only whether there are headers, not where they end.
+        let headers = usize::from(size.has_headers());
+        accounted(
+            storage,
+            self.subject().len(),
+            headers,
+            size.len().saturating_sub(headers),
+        )
     }
 
     /// Time to live, seconds.
@@ -259,8 +335,18 @@ impl Message {
         Self { record }
     }
 
-    pub(crate) fn view(&self) -> RecordView<'_> {
+    /// The message's record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn view(&self) -> RecordView<'_> {
         RecordView::trusted(&self.record)
+    }
+
+    /// Whether this only stands for a message whose headers and payload are offloaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stub(&self) -> bool {
+        self.view().is_stub()
     }
 
     /// The record's bytes, with anything that follows it in memory.

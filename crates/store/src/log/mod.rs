@@ -192,12 +192,7 @@ impl StreamLog {
 
     /// Size of a message as nats-server counts it.
     fn accounted(&self, record: RecordView<'_>) -> u64 {
-        accounted(
-            self.accounted_as,
-            record.subject().len(),
-            record.headers().len(),
-            record.payload().len(),
-        )
+        record.accounted(self.accounted_as)
     }
 
     fn last(&self) -> Seq {

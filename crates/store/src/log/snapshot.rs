@@ -11,7 +11,7 @@
 //! A snapshot exists only in memory and writes nothing, so a crash leaves no trace of it.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -155,6 +155,47 @@ impl Snapshot {
     #[must_use]
     pub fn corrupt(&self) -> Option<Seq> {
         *self.corrupt.lock()
+    }
+
+    /// Ascending runs of the live messages among `seqs`, including damaged ones. Reads no record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_runs(&self, seqs: Range<Seq>) -> Vec<Range<Seq>> {
+        let seqs = seqs.start.max(self.state.first_seq)..seqs.end.min(self.state.last_seq.next());
+        let erased = self.erased.read_recursive();
+        let mut runs: Vec<Range<Seq>> = Vec::new();
+        let mut add = |run: Range<Seq>| {
+            let mut start = run.start;
+            for end in erased.range(run.clone()).copied().chain([run.end]) {
+                match runs.last_mut() {
+                    Some(last) if last.end == start => last.end = end,
+                    _ if start < end => runs.push(start..end),
+                    _ => {}
+                }
+                start = end.next();
+            }
+        };
+        let first = self.segments.partition_point(|s| s.end() <= seqs.start);
+        for segment in self.segments[first..].iter().take_while(|s| s.base < seqs.end) {
+            let end = slot_of(seqs.end.min(segment.end()).min(self.tail_base).0, segment.base);
+            let mut slot = slot_of(seqs.start.0, segment.base);
+            while let Some(start) = segment.deleted.next_absent(slot, end) {
+                slot = segment.deleted.next_present(start).map_or(end, |n| n.min(end));
+                add(Seq(segment.base.0 + start as u64)..Seq(segment.base.0 + slot as u64));
+            }
+        }
+        let slots = self
+            .tail
+            .iter()
+            .enumerate()
+            .take(slot_of(seqs.end.0, self.tail_base));
+        for (n, record) in slots.skip(slot_of(seqs.start.0, self.tail_base)) {
+            if record.is_some() {
+                let seq = Seq(self.tail_base.0 + n as u64);
+                add(seq..seq.next());
+            }
+        }
+        runs
     }
 
     /// Reads a message.

@@ -105,7 +105,8 @@ impl SlotSet {
         })
     }
 
-    fn next_present(&self, from: usize) -> Option<usize> {
+    /// First slot from `from` on that is in the set.
+    pub(crate) fn next_present(&self, from: usize) -> Option<usize> {
         let mut words = self.words.iter().enumerate().skip(from / 64);
         words.find_map(|(n, word)| {
             let rest = word & u64::MAX << from.saturating_sub(n * 64);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::postings::Postings;
 use crate::codec::{Decoder, Encoder};
-use crate::log::{Storage, accounted};
+use crate::log::Storage;
 use crate::record::RecordView;
 
 /// Encoded size of one record's metadata, bytes.
@@ -34,12 +34,10 @@ impl RecordMeta {
 
     /// Returns the metadata of a record in a segment file.
     pub(super) fn of(record: RecordView<'_>, subject: u32) -> Option<Self> {
-        let parts = (record.subject(), record.headers(), record.payload());
-        let accounted = accounted(Storage::File, parts.0.len(), parts.1.len(), parts.2.len());
         Some(Self {
             ts_ns: record.ts_ns(),
             stride: u32::try_from(record.stride()).ok()?,
-            accounted: u32::try_from(accounted).ok()?,
+            accounted: u32::try_from(record.accounted(Storage::File)).ok()?,
             subject,
         })
     }

@@ -1,0 +1,203 @@
+//! Compact listings of stubs: the sequence, time, subject and size of each message, in about 7 bytes.
+//!
+//! A listing has one entry for each message, without a header or checksum. All numbers are varints:
+//!
+//! ```text
+//! body_len << 2 | has_headers << 1 | has_gap
+//! [skipped sequences, if has_gap]
+//! zigzag difference from the previous time stamp
+//! number of the subject from 1 in order of appearance, or 0 | shared prefix length | suffix length | suffix
+//! ```
+//! The prefix is shared with the previous new subject.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::ids::Seq;
+use crate::record::{self, BodySize, Message, RecordView};
+
+/// Maximum size of the stub records of one listing, bytes. A stub is at most 8 bytes larger than its message's record.
+pub const UNPACKED_BYTES_MAX: usize = 256 << 20;
+
+/// Builds a listing. Its stubs must not exceed [`UNPACKED_BYTES_MAX`].
+#[derive(Debug, Default)]
+pub struct Packer {
+    out: Vec<u8>,
+    last_seq: u64,
+    last_ts_ns: i64,
+    numbers: hashbrown::HashMap<Box<[u8]>, u64, foldhash::fast::RandomState>,
+    newest_subject: Vec<u8>,
+    unpacked_bytes: usize,
+}
+
+impl Packer {
+    /// Adds a full record or a stub. Sequences must ascend from 1 or later.
+    pub fn push(&mut self, record: RecordView<'_>) {
+        let gap = record.seq().0.wrapping_sub(self.last_seq).wrapping_sub(1);
+        put(
+            &mut self.out,
+            u64::from(record.body_size().0) << 1 | u64::from(gap != 0),
+        );
+        if gap != 0 {
+            put(&mut self.out, gap);
+        }
+        let elapsed = record.ts_ns().wrapping_sub(self.last_ts_ns);
+        put(&mut self.out, (elapsed << 1 ^ elapsed >> 63).cast_unsigned());
+        (self.last_seq, self.last_ts_ns) = (record.seq().0, record.ts_ns());
+        self.push_subject(record.subject());
+        self.unpacked_bytes += record::stub_stride(record.subject().len());
+    }
+
+    fn push_subject(&mut self, subject: &[u8]) {
+        if let Some(number) = self.numbers.get(subject) {
+            return put(&mut self.out, *number);
+        }
+        let pairs = subject.iter().zip(&self.newest_subject);
+        let shared = pairs.take_while(|(a, b)| a == b).count();
+        for n in [0, shared, subject.len() - shared] {
+            put(&mut self.out, n as u64);
+        }
+        self.out.extend_from_slice(&subject[shared..]);
+        subject.clone_into(&mut self.newest_subject);
+        self.numbers.insert(subject.into(), self.numbers.len() as u64 + 1);
+    }
+
+    /// Size of the listing so far, bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.out.len()
+    }
+
+    /// Size of the stub records that the listing stands for so far, bytes.
+    #[must_use]
+    pub const fn unpacked_bytes(&self) -> usize {
+        self.unpacked_bytes
+    }
+
+    /// Returns the listing and leaves the packer empty.
+    pub fn finish(&mut self) -> Vec<u8> {
+        std::mem::take(self).out
+    }
+}
+
+/// Returns the stubs of a listing, or `None` if it is malformed or exceeds [`UNPACKED_BYTES_MAX`].
+#[must_use]
+pub fn unpack(listing: &[u8]) -> Option<Vec<Message>> {
+    let mut records = Vec::new();
+    expand(listing, &mut records)?;
+    let records = Bytes::from(records);
+    let stubs = record::iterate_by(&records, RecordView::frame)
+        .map(|(at, stub)| Message::trusted(records.slice(at..at + stub.stride())));
+    Some(stubs.collect())
+}
+
+/// Appends the stub records of a listing to `out`.
+pub(crate) fn expand(mut listing: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let input = &mut listing;
+    let start = out.len();
+    // Where `out` has the text of each subject.
+    let mut subjects: Vec<Range<usize>> = Vec::new();
+    let (mut seq, mut ts_ns, mut subject) = (0_u64, 0_i64, Vec::new());
+    while !input.is_empty() {
+        let head = take(input)?;
+        let size = BodySize::check(u32::try_from(head >> 1).ok()?)?;
+        let gap = if head & 1 == 0 { 0 } else { take(input)? };
+        seq = seq.checked_add(gap)?.checked_add(1)?;
+        let elapsed = take(input)?;
+        ts_ns = ts_ns.wrapping_add((elapsed >> 1).cast_signed() ^ -(elapsed & 1).cast_signed());
+        subject.clear();
+        if let Some(number) = take_len(input)?.checked_sub(1) {
+            subject.extend_from_slice(&out[subjects.get(number)?.clone()]);
+        } else {
+            let previous = &out[subjects.last().cloned().unwrap_or_default()];
+            subject.extend_from_slice(previous.get(..take_len(input)?)?);
+            let suffix = take_len(input)?;
+            subject.extend_from_slice(input.split_off(..suffix)?);
+            let at = out.len() + record::FIXED_BYTES;
+            subjects.push(at..at + subject.len());
+        }
+        record::encode_stub(Seq(seq), ts_ns, &subject, size, out)?;
+        if out.len() - start > UNPACKED_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(())
+}
+
+fn put(out: &mut Vec<u8>, mut n: u64) {
+    while n >= 0x80 {
+        out.push(n.to_le_bytes()[0] | 0x80);
+        n >>= 7;
+    }
+    out.push(n.to_le_bytes()[0]);
+}
+
+fn take(input: &mut &[u8]) -> Option<u64> {
+    let mut n = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *input.split_off_first()?;
+        n |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(n);
+        }
+    }
+    None
+}
+
+fn take_len(input: &mut &[u8]) -> Option<usize> {
+    usize::try_from(take(input)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::record::{NewRecord, flags};
+
+    fn pack<'a>(records: impl Iterator<Item = RecordView<'a>>) -> Vec<u8> {
+        let mut packer = Packer::default();
+        records.for_each(|record| packer.push(record));
+        packer.finish()
+    }
+
+    #[test]
+    fn listing_that_expands_too_far_is_refused() {
+        let mut listing = vec![0, 0, 0, 0];
+        put(&mut listing, 60_000);
+        listing.extend([b'a'; 60_000]);
+        assert_eq!(unpack(&listing).unwrap().len(), 1);
+        listing.extend([0, 0, 1].repeat(UNPACKED_BYTES_MAX / 60_000));
+        assert!(unpack(&listing).is_none());
+    }
+
+    proptest! {
+        #[test]
+        fn listings_read_back(messages in vec((prop_oneof![Just(1), 1..1_u64 << 50], any::<i64>(), "[ab]{0,4}", 0..3_usize, 0..200_usize), 0..40)) {
+            let (mut records, mut seq) = (Vec::new(), 0);
+            for (step, ts_ns, subject, headers, payload) in &messages {
+                seq += step;
+                let (headers, payload) = (&[1; 3][..*headers], &[2; 200][..*payload]);
+                let new = NewRecord { seq: Seq(seq), ts_ns: *ts_ns, subject: subject.as_bytes(), headers, payload, flags: flags::MSG_ID, ttl_s: 5 };
+                record::encode(&new, &mut records).unwrap();
+            }
+            let listing = pack(record::iterate(&records).map(|(_, record)| record));
+            let stubs = unpack(&listing).unwrap();
+            prop_assert_eq!(stubs.len(), messages.len());
+            for (stub, (_, full)) in stubs.iter().zip(record::iterate(&records)) {
+                let stub = RecordView::check(stub.record()).unwrap();
+                prop_assert_eq!((stub.flags(), stub.seq(), stub.ts_ns()), (flags::STUB, full.seq(), full.ts_ns()));
+                prop_assert_eq!((stub.subject(), stub.body_size()), (full.subject(), full.body_size()));
+            }
+            prop_assert_eq!(pack(stubs.iter().map(Message::view)), listing);
+        }
+
+        #[test]
+        fn arbitrary_bytes_do_not_panic(listing in vec(prop_oneof![0..4_u8, any::<u8>()], 0..60)) {
+            let stubs = unpack(&listing).unwrap_or_default();
+            prop_assert!(stubs.is_sorted_by(|a, b| a.seq() < b.seq()));
+        }
+    }
+}

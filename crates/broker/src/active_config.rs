@@ -10,8 +10,9 @@ use natterjack_auth::jwt::Trust;
 use natterjack_auth::users::Users;
 use natterjack_config::leafnodes::LeafNodes;
 use natterjack_config::mqtt::Mqtt;
-use natterjack_config::{Logins, Options, Presentation, options};
+use natterjack_config::{Logins, Options, Presentation, TierOptions, options};
 use natterjack_jsapi::extensions::ConsumerPolicy;
+use natterjack_jsapi::extensions::tier::StreamPolicy;
 use natterjack_net::tls::{ClientTls, Endpoint};
 
 use crate::account::domain::mappings;
@@ -59,6 +60,8 @@ pub struct ActiveConfig {
     pub leafnodes: Arc<LeafNodes>,
     /// The `consumer_policies`; `None` in the tools that open a store without serving clients.
     pub consumer_policies: Option<Arc<[ConsumerPolicy]>>,
+    pub tiers: Vec<TierOptions>,
+    pub stream_policies: Vec<StreamPolicy>,
     pub store_verify_rate: Option<u64>,
 }
 
@@ -76,6 +79,8 @@ impl ActiveConfig {
             mqtt: Mqtt::default(),
             leafnodes: Arc::default(),
             consumer_policies: None,
+            tiers: Vec::new(),
+            stream_policies: Vec::new(),
             store_verify_rate: None,
         }
     }
@@ -90,6 +95,7 @@ impl ActiveConfig {
             .with_mqtt(self.mqtt.clone())
             .with_leafnodes(Arc::clone(&self.leafnodes))
             .with_consumer_policies(self.consumer_policies.clone())
+            .with_tiers(self.tiers.clone(), self.stream_policies.clone())
             .with_store_verify_rate(self.store_verify_rate)
     }
 
@@ -100,6 +106,11 @@ impl ActiveConfig {
 
     pub fn with_consumer_policies(mut self, policies: Option<Arc<[ConsumerPolicy]>>) -> Self {
         self.consumer_policies = policies;
+        self
+    }
+
+    pub fn with_tiers(mut self, tiers: Vec<TierOptions>, policies: Vec<StreamPolicy>) -> Self {
+        (self.tiers, self.stream_policies) = (tiers, policies);
         self
     }
 

@@ -27,7 +27,7 @@ mod value;
 pub use decode::decode;
 pub use digest::{digest, json};
 pub use error::Error;
-pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse};
+pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse, parse_with_secrets};
 pub use source::{NoSource, Source, include_path};
 pub use value::{Kind, Position, Value};
 

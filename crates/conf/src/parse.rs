@@ -28,7 +28,26 @@ const COPY_FACTOR: usize = 4096;
 /// # Errors
 /// An [`Error`] with nats-server's text.
 pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap<String, Value>, Error> {
-    let tree = Parser::new(file, source, Context::default()).parse_input(text)?;
+    parse_with_secrets(text, file, source, |_| false)
+}
+
+/// Like [`parse`], but a value is text, exactly as written in the file or the environment, if `is_secret` accepts the
+/// keys that lead to it. A secret such as `007` or `12k` would not survive as a number.
+///
+/// # Errors
+/// As for [`parse`].
+#[doc(hidden)]
+pub fn parse_with_secrets(
+    text: &str,
+    file: &str,
+    source: &mut dyn Source,
+    is_secret: fn(&[&str]) -> bool,
+) -> Result<BTreeMap<String, Value>, Error> {
+    let context = Context {
+        is_secret: Some(is_secret),
+        ..Context::default()
+    };
+    let tree = Parser::new(file, source, context).parse_input(text)?;
     if tree.is_empty() {
         return Err(Error::Empty {
             file: file.to_owned(),
@@ -44,6 +63,9 @@ pub(crate) struct Context {
     pub(crate) variables: Vec<String>,
     /// Bytes that variables may still copy, in all inputs together.
     pub(crate) copy_budget: Rc<Cell<usize>>,
+    /// The keys that lead to the `include` of the current input.
+    pub(crate) outer_keys: Vec<String>,
+    pub(crate) is_secret: Option<fn(&[&str]) -> bool>,
 }
 
 /// A key whose value has not been parsed yet.
@@ -312,6 +334,19 @@ impl<'s> Parser<'s> {
         });
     }
 
+    /// The keys that lead to the current value, outermost first.
+    pub(crate) fn path(&self) -> Vec<&str> {
+        let outer = self.context.outer_keys.iter();
+        let keys = outer.chain(self.keys.iter().map(|key| &key.name));
+        keys.map(String::as_str).collect()
+    }
+
+    pub(crate) fn is_at_secret(&self) -> bool {
+        self.context
+            .is_secret
+            .is_some_and(|is_secret| is_secret(&self.path()))
+    }
+
     /// Assigns a value to the pending key.
     fn set(&mut self, kind: Kind) {
         let (Some(key), Some(scope)) = (self.keys.pop(), self.scopes.last_mut()) else {
@@ -357,6 +392,15 @@ impl<'s> Parser<'s> {
                 let items = self.list(cursor)?;
                 column = cursor.column();
                 Kind::List(items)
+            }
+            '0'..='9' | '-' | 'a'..='z' | 'A'..='Z' if self.is_at_secret() => {
+                while !matches!(cursor.peek(), END | ';' | ',' | ']' | '}') && !cursor.peek().is_whitespace()
+                {
+                    cursor.bump();
+                }
+                Self::check_encoding(cursor, start)?;
+                self.after_key = false;
+                Kind::Text(cursor.since(start).to_owned())
             }
             opening => {
                 let line = cursor.line();

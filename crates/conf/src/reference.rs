@@ -58,6 +58,9 @@ impl Parser<'_> {
         let Some(text) = self.source.env(name) else {
             return Ok(None);
         };
+        if self.is_at_secret() && !text.starts_with(['"', '\'']) {
+            return Ok(Some(Kind::Text(text.trim().to_owned())));
+        }
         variables.push(name.to_owned());
         let context = Context {
             variables,
@@ -87,6 +90,7 @@ impl Parser<'_> {
         }
         let context = Context {
             includes,
+            outer_keys: self.path().into_iter().map(str::to_owned).collect(),
             ..self.context.clone()
         };
         let tree = Parser::new(&name, self.source, context)

@@ -10,6 +10,7 @@ use natterjack_conf::{Kind, Source, Value};
 
 use self::keys::Known;
 use crate::flags::Flags;
+use crate::sections::tiers;
 
 /// Substrings of key names whose values are secret.
 const SECRETS: [&str; 7] = ["pass", "token", "key", "seed", "secret", "jwt", "sentinel"];
@@ -160,9 +161,10 @@ fn explain_nested<'a>(
         explain_block(lines, &block, flags);
     };
     match value.map(|value| &value.kind) {
-        Some(Kind::Map(accounts)) if path == ["accounts"] => {
-            for (account, value) in accounts {
-                explain(&["accounts", account], &format!(".{account}"), value.as_map());
+        Some(Kind::Map(blocks)) if matches!(path[..], ["accounts"] | ["jetstream", "tiers"]) => {
+            for (name, value) in blocks {
+                let path = [&path[..], &[name.as_str()]].concat();
+                explain(&path, &format!(".{name}"), value.as_map());
             }
         }
         Some(Kind::Map(map)) => explain(&path, "", Some(map)),
@@ -181,7 +183,7 @@ fn explain_nested<'a>(
 /// # Errors
 /// The parse error.
 pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -> Result<String, String> {
-    let tree = match natterjack_conf::parse(text, file, source) {
+    let tree = match natterjack_conf::parse_with_secrets(text, file, source, tiers::is_secret) {
         Ok(tree) => tree,
         Err(natterjack_conf::Error::Empty { .. }) => Map::new(),
         Err(error) => return Err(error.to_string()),

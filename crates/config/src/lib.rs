@@ -30,6 +30,7 @@ mod security;
 mod settings;
 mod size;
 mod table;
+mod tier;
 mod topology;
 pub mod websocket;
 
@@ -48,6 +49,7 @@ pub use security::tls::{self, Encryption, Tls};
 pub use settings::Settings;
 pub use size::size;
 pub use table::reference;
+pub use tier::{TierOptions, TierUrl};
 pub use topology::gateways::{self, Gateways};
 pub use topology::leafnodes::{self, LeafNodes};
 pub use topology::{cluster, link};

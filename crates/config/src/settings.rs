@@ -7,6 +7,7 @@ use natterjack_auth::account::Links;
 use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
 use natterjack_jsapi::extensions::ConsumerPolicy;
+use natterjack_jsapi::extensions::tier::StreamPolicy;
 
 use crate::check::{StartError, address_error, check_in_mode};
 use crate::loader::{file, known};
@@ -16,6 +17,7 @@ use crate::presentation::Presentation;
 use crate::security::logins::Logins;
 use crate::security::operator::OperatorMode;
 use crate::security::tls::Encryption;
+use crate::tier::TierOptions;
 use crate::topology::cluster::{Cluster, Compression};
 use crate::topology::gateways::Gateways;
 use crate::topology::leafnodes::LeafNodes;
@@ -47,6 +49,10 @@ pub struct Settings {
     pub presentation: Presentation,
     /// Settings for the consumers that match, in the order of the file.
     pub consumer_policies: Vec<ConsumerPolicy>,
+    /// The buckets that streams can be saved to, in the order of their names.
+    pub tiers: Vec<TierOptions>,
+    /// Tier settings for the streams that match, in the order of the file.
+    pub stream_policies: Vec<StreamPolicy>,
     /// Bytes per second that the background verification of stored messages may read; `None` is the default.
     pub store_verify_rate: Option<u64>,
     /// The operators and the account resolver.
@@ -105,6 +111,8 @@ impl Settings {
         self.remarks.extend(sections.remarks);
         self.presentation = sections.presentation;
         self.consumer_policies = sections.consumer_policies;
+        self.tiers = sections.tiering.tiers;
+        self.stream_policies = sections.tiering.policies;
         self.store_verify_rate = sections.store_verify_rate;
         let https_host = std::mem::take(&mut self.encryption.https_host);
         if !https_host.is_empty() {

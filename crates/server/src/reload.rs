@@ -77,6 +77,22 @@ fn load(server: &Server) -> Result<(Settings, LoadedTls), ReloadError> {
     Ok((settings, tls))
 }
 
+/// The log lines for the changed settings of streams and consumers that nats-server does not have.
+fn storage_changes(old: &ActiveConfig, new: &Settings) -> Vec<String> {
+    let policies = Some(&new.consumer_policies[..]);
+    let keys = [
+        ("consumer_policies", old.consumer_policies.as_deref() != policies),
+        (
+            "store_verify_rate",
+            old.store_verify_rate != new.store_verify_rate,
+        ),
+        ("tiers", old.tiers != new.tiers),
+        ("stream_policies", old.stream_policies != new.stream_policies),
+    ];
+    let changed = keys.into_iter().filter(|(_, is_changed)| *is_changed);
+    changed.map(|(key, _)| format!("Reloaded: {key}")).collect()
+}
+
 async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let broker = &server.broker;
     let (mut updated, tls) = load(server)?;
@@ -89,21 +105,21 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let leafs = broker.leafnodes.get();
     let hubs = leafs.map(|leafs| leafs.changes(&leafnodes)).transpose();
     let hubs = hubs.map_err(unsupported)?.unwrap_or_default();
+    let previous = broker.config.load_full();
+    let storage_lines = storage_changes(&previous, &updated);
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
-    let policies = Some(updated.consumer_policies.into());
+    let (policies, tiers) = (updated.consumer_policies, updated.tiers);
+    let stream_policies = updated.stream_policies;
     let (resolver, verify_rate) = (updated.operators.resolver, updated.store_verify_rate);
     let (mqtt, updated) = (updated.mqtt, updated.options);
-    let previous = broker.config.load_full();
     let mut lines = changes(&previous.options, &updated).map_err(unsupported)?;
     operator::check_reload(broker, trust.as_deref(), resolver.as_ref()).map_err(unsupported)?;
     lines.extend(previous.mqtt.changes(&mqtt).map_err(unsupported)?);
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
-    let reloaded = |key: &str| format!("Reloaded: {key}");
-    lines.extend((previous.consumer_policies != policies).then(|| reloaded("consumer_policies")));
-    lines.extend((previous.store_verify_rate != verify_rate).then(|| reloaded("store_verify_rate")));
+    lines.extend(storage_lines);
     configure_log(updated.logging.clone(), presentation.clone()).await?;
     let digest = updated.config_digest.clone();
     prepare_tls(broker, &tls);
@@ -124,7 +140,8 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(logins))
         .with_presentation(presentation)
-        .with_consumer_policies(policies)
+        .with_consumer_policies(Some(policies.into()))
+        .with_tiers(tiers, stream_policies)
         .with_store_verify_rate(verify_rate)
         .with_trust(trust)
         .with_mqtt(mqtt)

@@ -67,6 +67,7 @@ pub(crate) fn prepare(
         .with_logins(Arc::new(settings.logins))
         .with_presentation(settings.presentation)
         .with_consumer_policies(Some(settings.consumer_policies.into()))
+        .with_tiers(settings.tiers, settings.stream_policies)
         .with_store_verify_rate(settings.store_verify_rate)
         .with_trust(settings.trust)
         .with_mqtt(settings.mqtt)

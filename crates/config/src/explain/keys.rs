@@ -3,7 +3,7 @@
 use crate::table::tls::ocsp;
 use crate::table::{
     Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
-    policies, presentation, server, store, tls, websocket,
+    policies, presentation, server, store, tiers, tls, websocket,
 };
 
 /// Top-level blocks that no table has a key for, with their aliases.
@@ -50,6 +50,7 @@ fn top_level() -> Vec<Known> {
         of(&tls::TOP),
         of(&operator::TOP),
         of(&policies::TOP),
+        of(&tiers::TOP),
         of(&store::TOP),
     ];
     let all = server::SECTIONS.iter().map(of).chain(tables);
@@ -82,7 +83,12 @@ pub(super) fn at(path: &[&str]) -> Vec<Known> {
         ["ocsp_cache"] => of(&ocsp::CACHE),
         ["consumer_policies"] => of(&policies::POLICY),
         ["proxies"] => of(&logins::PROXIES),
-        ["jetstream"] => of(&jetstream::BLOCK),
+        ["jetstream"] => of(&jetstream::BLOCK)
+            .into_iter()
+            .chain(of(&tiers::JETSTREAM))
+            .collect(),
+        ["jetstream", "tiers", _] => of(&tiers::TIER),
+        ["stream_policies"] | ["jetstream", "stream_policies"] => of(&tiers::POLICY),
         ["jetstream", "limits"] => of(&jetstream::LIMITS),
         ["jetstream", "limits", "batch"] => of(&jetstream::BATCH),
         ["cluster"] => of(&cluster::BLOCK),
@@ -107,6 +113,8 @@ pub(super) fn lists_defaults(path: &[&str]) -> bool {
         path,
         [] | ["tls" | "authorization" | "cluster" | "gateway" | "leafnodes" | "mqtt" | "websocket"]
             | ["websocket", "authorization"]
-            | ["jetstream", ..]
+            | ["jetstream"]
+            | ["jetstream", "limits", ..]
+            | ["jetstream", "tiers", _]
     )
 }

@@ -10,7 +10,7 @@ use crate::loader::walk::Diagnostics;
 use crate::mqtt::Mqtt;
 use crate::options::Options;
 use crate::presentation::Presentation;
-use crate::sections::{cluster, gateways, leafnodes, links, logins, top, websocket};
+use crate::sections::{cluster, gateways, leafnodes, links, logins, tiers, top, websocket};
 use crate::security::logins::Logins;
 use crate::security::operator::OperatorMode;
 use crate::security::tls::Encryption;
@@ -56,6 +56,7 @@ pub(crate) struct Sections {
     pub(crate) logins: Logins,
     pub(crate) presentation: Presentation,
     pub(crate) consumer_policies: Vec<ConsumerPolicy>,
+    pub(crate) tiering: tiers::Tiering,
     pub(crate) store_verify_rate: Option<u64>,
     pub(crate) remarks: Vec<String>,
 }
@@ -68,7 +69,7 @@ pub(crate) fn read(
     mut options: Options,
 ) -> Result<(Loaded, Sections), Vec<String>> {
     let mut diagnostics = Diagnostics::default();
-    let tree = match natterjack_conf::parse(text, file, source) {
+    let tree = match natterjack_conf::parse_with_secrets(text, file, source, tiers::is_secret) {
         Ok(tree) => tree,
         // An empty file is only a warning: the server starts with its defaults.
         Err(empty @ natterjack_conf::Error::Empty { .. }) => {
@@ -116,6 +117,7 @@ pub(crate) fn read(
         presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut diagnostics);
         presentation::REPORTS.read(name, value, &mut sections.presentation, &mut diagnostics);
     }
+    sections.tiering = tiers::read(&tree, &options, &mut diagnostics);
     options.unsupported = diagnostics.unsupported;
     sections.remarks = diagnostics.remarks;
     if diagnostics.errors.is_empty() {

@@ -3,7 +3,7 @@
 use natterjack_conf::Value;
 
 use crate::loader::walk::Diagnostics;
-use crate::table::{access, cluster, is_enabled, operator, policies, presentation, store, tls};
+use crate::table::{access, cluster, is_enabled, operator, policies, presentation, store, tiers, tls};
 
 /// Top-level blocks that [`crate::Settings`] holds. The tables declare only the keys inside them.
 const SETTINGS_BLOCKS: [&str; 8] = [
@@ -23,6 +23,7 @@ fn is_settings_key(key: &str) -> bool {
         || tls::TOP.supports(key)
         || operator::TOP.supports(key)
         || policies::TOP.supports(key)
+        || tiers::TOP.supports(key)
         || store::TOP.supports(key)
         || presentation::TOP.supports(key)
         || presentation::SYSLOG.supports(key)
@@ -35,6 +36,7 @@ pub(crate) fn is_supported_by_settings(path: &str) -> bool {
         Some(("authorization", key)) => access::AUTHORIZATION.supports(key),
         Some(("authorization.users", key)) => access::USER.supports(key),
         Some(("accounts", key)) => access::ACCOUNT.supports(key),
+        Some(("jetstream", key)) => tiers::JETSTREAM.supports(key),
         Some(_) => false,
     }
 }

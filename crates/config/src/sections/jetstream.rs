@@ -6,7 +6,7 @@ use natterjack_conf::{Kind, Value};
 
 use crate::loader::walk::Diagnostics;
 use crate::options::{JetStream, Secret};
-use crate::table::jetstream as table;
+use crate::table::{jetstream as table, tiers};
 
 /// The error for a `store_dir` that is set twice.
 pub(crate) const DUPLICATE_STORE_DIR: &str = "Duplicate 'store_dir' configuration";
@@ -27,7 +27,10 @@ pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Diagnostics) {
             js.enabled = true;
             f.with_mismatch_position(value, |f| {
                 for (key, value) in map {
-                    if !table::BLOCK.read(key, value, js, f) {
+                    if tiers::JETSTREAM.has(key) {
+                        // `Settings` reads these.
+                        f.add_unsupported(&format!("jetstream.{}", key.to_lowercase()), value);
+                    } else if !table::BLOCK.read(key, value, js, f) {
                         f.unknown(key, value);
                     }
                 }

@@ -15,6 +15,7 @@ pub(crate) mod presentation;
 pub(crate) mod reference;
 pub(crate) mod server;
 pub(crate) mod store;
+pub(crate) mod tiers;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 

@@ -123,7 +123,7 @@ fn read_list(value: &Value, policies: &mut Vec<ConsumerPolicy>, f: &mut Diagnost
     }
 }
 
-fn read_pattern(key: &str, value: &Value, pattern: &mut String, f: &mut Diagnostics) {
+pub(super) fn read_pattern(key: &str, value: &Value, pattern: &mut String, f: &mut Diagnostics) {
     // Stream and consumer names cannot contain `>`, which is an easy slip for `*`.
     match value
         .as_text()

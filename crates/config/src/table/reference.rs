@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::tls::ocsp;
 use super::{
     Key, Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
-    policies, presentation, server, tls, websocket,
+    policies, presentation, server, tiers, tls, websocket,
 };
 
 const HEAD: &str = "\
@@ -115,6 +115,9 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     write_section(page, &jetstream::BLOCK)?;
     write_section(page, &jetstream::LIMITS)?;
     write_section(page, &jetstream::BATCH)?;
+    write_section(page, &tiers::JETSTREAM)?;
+    write_section(page, &tiers::TIER)?;
+    write_section(page, &tiers::POLICY)?;
     write_section(page, &super::store::TOP)?;
     write_section(page, &policies::TOP)?;
     write_section(page, &policies::POLICY)?;

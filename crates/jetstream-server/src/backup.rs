@@ -6,6 +6,7 @@ pub(crate) mod cluster_restore;
 mod legacy_backup;
 pub(crate) mod restore;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,11 +16,11 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::archive::Packer;
-use natterjack_jetstream::{Effects as _, pack_messages};
-use natterjack_store::{Seq, Snapshot};
+use natterjack_jetstream::{Effects as _, try_pack_messages};
+use natterjack_store::{Cold, Seq, Snapshot};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::account::JsAccount;
 use crate::stream::Stream;
@@ -29,6 +30,10 @@ use crate::stream::outbox::Outbox;
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for interest in the deliver subject. Clients may subscribe only after they get the response.
 const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a snapshot waits for an offloaded message.
+const COLD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which it asks for that message again, if no fetch wakes it earlier.
+const COLD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of a snapshot request.
 #[derive(Debug, Clone)]
@@ -76,10 +81,10 @@ pub(super) struct Packing {
 impl Packing {
     /// Packs the next messages starting at `from`, on a blocking thread since it reads from disk. Returns the sequence
     /// to continue at, if any.
-    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>), JoinError> {
+    async fn pack(self, from: Seq) -> Result<(Self, Result<Option<Seq>, Cold>), JoinError> {
         let packed = tokio::task::spawn_blocking(move || {
             let Self { mut packer, snapshot } = self;
-            let next = pack_messages(&snapshot, &mut packer, from);
+            let next = try_pack_messages(&snapshot, &mut packer, from);
             (Self { packer, snapshot }, next)
         });
         packed.await
@@ -160,14 +165,22 @@ impl ChunkSender<'_> {
     async fn send_archive(&mut self, stream: &Stream, mut packing: Packing) -> Result<bool, &'static str> {
         let mut is_complete = true;
         let mut from = Some(packing.snapshot.state().first_seq);
+        // The offloaded message that was asked for last, and when that was first.
+        let mut awaited = (Seq::ZERO, Instant::now());
         while let Some(seq) = from {
-            let packed = packing.pack(seq).await;
-            (packing, from) = packed.map_err(|_| "500 Server Is Shutting Down")?;
+            let mut fetched = pin!(stream.new_messages.notified());
+            fetched.as_mut().enable();
+            let next;
+            (packing, next) = packing
+                .pack(seq)
+                .await
+                .map_err(|_| "500 Server Is Shutting Down")?;
+            from = next.unwrap_or_else(|cold| Some(cold.seq));
             let corrupt = packing.snapshot.corrupt();
             if let Some(seq) = corrupt {
                 // Reading it marks the replica as damaged, which starts its repair.
                 stream
-                    .drive(move |_, group, _| drop(group.store().load(seq)))
+                    .drive(move |_, group, _| drop(group.store().meta(seq)))
                     .await;
             }
             // A backup after the repair will be complete. Without other replicas, the rest is worth saving.
@@ -177,6 +190,14 @@ impl ChunkSender<'_> {
             }
             self.buffer.extend(packing.packer.take());
             self.send_full_chunks().await?;
+            if let Err(cold) = next {
+                if cold.seq != awaited.0 {
+                    awaited = (cold.seq, Instant::now());
+                } else if awaited.1.elapsed() >= COLD_TIMEOUT {
+                    return Err(natterjack_jetstream::direct::TIER_UNAVAILABLE);
+                }
+                let _timed_out = timeout(COLD_POLL_INTERVAL, fetched).await;
+            }
         }
         self.buffer.extend(packing.packer.finish());
         self.send_full_chunks().await.map(|()| is_complete)

@@ -96,7 +96,7 @@ pub struct Stream {
     failure: OnceLock<Failure>,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
-    /// Notifies local mirrors and sources of new messages.
+    /// Notifies local mirrors and sources of new messages, and them and backups of fetched ones.
     pub(crate) new_messages: Notify,
     /// Keys of the origins that have a running copy task.
     pub(crate) active_origins: Mutex<HashSet<String>>,

@@ -1,10 +1,11 @@
 //! Direct get: looks up the messages for a request and builds the response headers. Does no I/O.
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::request::MsgGet;
-use natterjack_store::{Message, MsgStore, Seq};
+use natterjack_store::{Cold, LoadError, Message, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use crate::limits::MULTI_LAST_MAX;
@@ -23,6 +24,9 @@ pub const MALFORMED_REQUEST: Status = "408 Malformed Request";
 pub const NOT_FOUND: Status = "404 Message Not Found";
 #[doc(hidden)]
 pub const DAMAGED: Status = "500 Message Is Damaged";
+/// A message is offloaded, and has not been fetched in time.
+#[doc(hidden)]
+pub const TIER_UNAVAILABLE: Status = "500 Tier Unavailable";
 /// No subject of a `multi_last` request has a message.
 pub const NO_RESULTS: Status = "404 No Results";
 /// A `multi_last` request matches too many subjects.
@@ -84,15 +88,19 @@ fn filter_of(subject: &str) -> Option<FilterSet> {
     Some(FilterSet::new(vec![filter]))
 }
 
-/// The last message of `subject`, which may be a filter.
-pub fn last_of(store: &mut dyn MsgStore, subject: &str) -> Option<Message> {
+fn last_seq_of(store: &mut dyn MsgStore, subject: &str) -> Option<Seq> {
     let up_to = store.state().last_seq;
-    let seq = if natterjack_subject::is_literal(subject.as_bytes()) {
-        store.last_for(subject.as_bytes())?
+    if natterjack_subject::is_literal(subject.as_bytes()) {
+        store.last_for(subject.as_bytes())
     } else {
-        store.last_passing(&filter_of(subject)?, up_to)?
-    };
-    store.load(seq).ok()
+        store.last_passing(&filter_of(subject)?, up_to)
+    }
+}
+
+/// The last message of `subject`, which may be a filter. Not for streams with offloaded messages.
+pub fn last_of(store: &mut dyn MsgStore, subject: &str) -> Option<Message> {
+    let seq = last_seq_of(store, subject)?;
+    store.try_load(seq).ok()?.ok()
 }
 
 /// Sequence at which a request starts.
@@ -102,16 +110,26 @@ fn start(store: &dyn MsgStore, request: &MsgGet) -> Seq {
         .map_or_else(|| Seq(request.seq.max(1)), |time| store.seq_at_time(time.0))
 }
 
-/// Finds the message for STREAM.MSG.GET.
+/// Finds the message for STREAM.MSG.GET. Not for streams with offloaded messages.
 pub fn find(store: &mut dyn MsgStore, request: &MsgGet) -> Option<Message> {
+    try_find(store, request).ok()?
+}
+
+/// Like [`find`], for any stream.
+///
+/// # Errors
+/// The message exists, and is being fetched.
+#[doc(hidden)]
+pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Message>, Cold> {
     if !request.last_by_subj.is_empty() {
-        return last_of(store, &request.last_by_subj);
+        let last = last_seq_of(store, &request.last_by_subj);
+        return last.map_or(Ok(None), |seq| Ok(store.try_load(seq)?.ok()));
     }
     if request.next_by_subj.is_empty() && request.start_time.is_none() {
-        return store.load(Seq(request.seq)).ok();
+        return Ok(store.try_load(Seq(request.seq))?.ok());
     }
     let from = start(store, request);
-    store.next(&filter_of(&request.next_by_subj)?, from)
+    filter_of(&request.next_by_subj).map_or(Ok(None), |filter| store.try_next(&filter, from))
 }
 
 /// Whether a request for which [`find`] returns nothing names a damaged message. A client must not mistake that for a
@@ -122,7 +140,7 @@ pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
         [] => Some(Seq(request.seq)),
         subject => store.last_for(subject),
     };
-    seq.is_some_and(|seq| matches!(store.load(seq), Err(natterjack_store::LoadError::Lost)))
+    seq.is_some_and(|seq| matches!(store.meta(seq), Err(LoadError::Lost)))
 }
 
 /// Looks up the messages of a request that passed [`check`]; `bytes_max` bounds a batch on the wire, whatever it asks for.
@@ -130,54 +148,164 @@ pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
 /// # Errors
 /// The status to answer.
 pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Result<Answer, Status> {
-    if !request.multi_last.is_empty() {
-        return multi_last(store, request, bytes_max).map(Answer::Many);
+    match Lookup::new(request, bytes_max).advance(store, request)? {
+        Step::Done(answer) => Ok(answer),
+        Step::Waits(_) => Err(TIER_UNAVAILABLE),
     }
-    if request.batch == 0 {
-        let found = find(store, request).map(Answer::One);
-        return found.ok_or_else(|| {
-            if is_damaged(store, request) {
-                DAMAGED
+}
+
+/// The result of [`Lookup::advance`].
+#[derive(Debug)]
+#[doc(hidden)]
+pub enum Step {
+    /// The answer, or the rest of a batch.
+    Done(Answer),
+    /// The next messages of a batch, if any. The one after them is being fetched.
+    Waits(Many),
+}
+
+/// The progress of a direct get, so that a batch continues after an offloaded message has been fetched.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Lookup {
+    budget: Budget,
+    /// Number of messages returned so far.
+    returned: usize,
+    /// Sequence of the last of them, or zero.
+    last: Seq,
+    /// For `multi_last`: the remaining sequences, and the sequence as of which they were chosen.
+    listed: (VecDeque<Seq>, Seq),
+}
+
+impl Lookup {
+    /// Starts the lookup of a request, with the arguments of [`answer`].
+    #[must_use]
+    pub fn new(request: &MsgGet, bytes_max: u64) -> Self {
+        Self {
+            budget: budget(request, bytes_max),
+            returned: 0,
+            last: Seq::ZERO,
+            listed: Default::default(),
+        }
+    }
+
+    /// The number of messages of a batch that earlier steps have returned, and the sequence of the last.
+    #[must_use]
+    pub const fn returned(&self) -> (u64, u64) {
+        (self.returned as u64, self.last.0)
+    }
+
+    /// Looks up the next messages of the same `request`.
+    ///
+    /// # Errors
+    /// The status to answer.
+    pub fn advance(&mut self, store: &mut dyn MsgStore, request: &MsgGet) -> Result<Step, Status> {
+        if !request.multi_last.is_empty() {
+            return self.multi_last(store, request);
+        }
+        if request.batch != 0 {
+            return self.batch(store, request);
+        }
+        match try_find(store, request) {
+            Ok(Some(message)) => Ok(Step::Done(Answer::One(message))),
+            Ok(None) if is_damaged(store, request) => Err(DAMAGED),
+            Ok(None) => Err(NOT_FOUND),
+            Err(_cold) => Ok(Step::Waits(Many::default())),
+        }
+    }
+
+    /// Adds a message to a batch of at most `count`.
+    fn add(&mut self, many: &mut Many, message: Message, count: usize) -> ControlFlow<()> {
+        let is_exhausted = self.budget.charge(&message);
+        (self.returned, self.last) = (self.returned.saturating_add(1), message.seq());
+        many.messages.push(message);
+        if is_exhausted || self.returned == count {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn batch(&mut self, store: &mut dyn MsgStore, request: &MsgGet) -> Result<Step, Status> {
+        // A negative number counts as zero, as in nats-server.
+        let count = usize::try_from(request.batch).unwrap_or(0);
+        let mut many = Many::default();
+        let Some(filter) = filter_of(&request.next_by_subj) else {
+            return if count > 0 {
+                Err(NOT_FOUND)
             } else {
-                NOT_FOUND
+                Ok(Step::Done(Answer::Many(many)))
+            };
+        };
+        let mut from = if self.returned == 0 {
+            start(store, request)
+        } else {
+            self.last.next()
+        };
+        let is_cold = count > 0
+            && store
+                .try_scan(&filter, from, &mut |passing| {
+                    from = passing.record().seq().next();
+                    self.add(&mut many, passing.message(), count)
+                })
+                .is_err();
+        if is_cold && many.messages.is_empty() {
+            return Ok(Step::Waits(many));
+        }
+        if self.returned == 0 && count > 0 {
+            return Err(NOT_FOUND);
+        }
+        many.pending = store.num_pending(&filter, from, false).count;
+        Ok(if is_cold {
+            Step::Waits(many)
+        } else {
+            Step::Done(Answer::Many(many))
+        })
+    }
+
+    fn multi_last(&mut self, store: &mut dyn MsgStore, request: &MsgGet) -> Result<Step, Status> {
+        let is_resumed = self.returned > 0;
+        if !is_resumed {
+            self.listed = list_lasts(store, request)?;
+        }
+        let count = usize::try_from(request.batch).unwrap_or(0);
+        let (mut many, mut is_cold) = (Many::default(), false);
+        while let Some(seq) = self.listed.0.front().copied() {
+            let Ok(loaded) = store.try_load(seq) else {
+                is_cold = true;
+                break;
+            };
+            self.listed.0.pop_front();
+            let message = match loaded {
+                Ok(message) => message,
+                Err(LoadError::Lost) => return Err(DAMAGED),
+                // A newer message may have replaced it during the wait, and the client must not miss that subject.
+                Err(_) if is_resumed => return Err(TIER_UNAVAILABLE),
+                Err(_) => continue,
+            };
+            if self.add(&mut many, message, count).is_break() {
+                break;
             }
-        });
+        }
+        (many.pending, many.up_to) = (self.listed.0.len() as u64, Some(self.listed.1));
+        Ok(if is_cold {
+            Step::Waits(many)
+        } else {
+            Step::Done(Answer::Many(many))
+        })
     }
-    // A negative number counts as zero, as in nats-server.
-    let count = usize::try_from(request.batch).unwrap_or(0);
-    let Some(filter) = filter_of(&request.next_by_subj) else {
-        let none = Answer::Many(Many::default());
-        return if count > 0 { Err(NOT_FOUND) } else { Ok(none) };
-    };
-    let mut from = start(store, request);
-    let mut budget = budget(request, bytes_max);
-    let mut messages = Vec::new();
-    if count > 0 {
-        store.scan(&filter, from, &mut |passing| {
-            let message = passing.message();
-            from = message.seq().next();
-            let is_exhausted = budget.charge(&message);
-            messages.push(message);
-            if is_exhausted || messages.len() == count {
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        });
+
+    /// Like [`end_of_batch`], after all steps. `rest` is the result of the last.
+    #[must_use]
+    pub fn end_of_batch(&self, rest: &Many, pending: u64) -> String {
+        end_after(self.last.0, rest, pending)
     }
-    if messages.is_empty() && count > 0 {
-        return Err(NOT_FOUND);
-    }
-    Ok(Answer::Many(Many {
-        pending: store.num_pending(&filter, from, false).count,
-        messages,
-        up_to: None,
-    }))
 }
 
 /// Upper estimate of the protocol line and headers that an answer adds to a message, bytes.
 const OVERHEAD_BYTES: u64 = 512;
 
 /// Remaining byte budget of a batch.
+#[derive(Debug)]
 struct Budget {
     /// Rest of the request's `max_bytes`, which counts stored bytes.
     requested: u64,
@@ -208,7 +336,8 @@ fn budget(request: &MsgGet, bytes_max: u64) -> Budget {
     }
 }
 
-fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Result<Many, Status> {
+/// The sequences that a `multi_last` request asks for, and the last sequence considered.
+fn list_lasts(store: &mut dyn MsgStore, request: &MsgGet) -> Result<(VecDeque<Seq>, Seq), Status> {
     let state = store.state();
     let up_to = match (request.up_to_seq, request.up_to_time) {
         (0, None) => state.last_seq,
@@ -231,30 +360,7 @@ fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
         return Err(NO_RESULTS);
     }
     let from = Seq(request.seq);
-    let wanted: Vec<Seq> = found.into_iter().filter(|s| *s >= from).collect();
-    let count = usize::try_from(request.batch)
-        .ok()
-        .filter(|n| *n > 0)
-        .unwrap_or(usize::MAX);
-    let mut budget = budget(request, bytes_max);
-    let mut messages = Vec::new();
-    for seq in wanted.iter().take(count) {
-        let message = match store.load(*seq) {
-            Ok(message) => message,
-            Err(natterjack_store::LoadError::Lost) => return Err(DAMAGED),
-            Err(_) => continue,
-        };
-        let is_exhausted = budget.charge(&message);
-        messages.push(message);
-        if is_exhausted {
-            break;
-        }
-    }
-    Ok(Many {
-        pending: wanted.len().saturating_sub(messages.len()) as u64,
-        messages,
-        up_to: Some(up_to),
-    })
+    Ok((found.into_iter().filter(|s| *s >= from).collect(), up_to))
 }
 
 /// Headers of an answer: the stored ones and the message's position. `batch` adds the number of pending messages and
@@ -285,7 +391,10 @@ pub fn headers(stream: &str, message: &Message, batch: Option<(u64, u64)>) -> Ve
 /// Builds the `204 EOB` status that ends a batch.
 #[must_use]
 pub fn end_of_batch(many: &Many, pending: u64) -> String {
-    let last = many.messages.last().map_or(0, |m| m.seq().0);
+    end_after(many.messages.last().map_or(0, |m| m.seq().0), many, pending)
+}
+
+fn end_after(last: u64, many: &Many, pending: u64) -> String {
     let up_to = many
         .up_to
         .map_or_else(String::new, |s| format!("Nats-UpTo-Sequence: {}\r\n", s.0));

@@ -164,7 +164,7 @@ impl Held {
 
     /// Counts the skipped messages that are still stored and match `filters`.
     pub fn count_waiting(&self, filters: &FilterSet, cursor: u64, store: &mut dyn MsgStore) -> u64 {
-        let is_wanted = |seq: &&u64| match store.load(Seq(**seq)) {
+        let is_wanted = |seq: &&u64| match store.meta(Seq(**seq)) {
             Ok(message) => filters.matches(message.subject()),
             Err(error) => error == LoadError::Lost,
         };

@@ -143,8 +143,8 @@ pub fn read_tail(
     let Some(filter) = tail_filter(pattern, filters) else {
         return part;
     };
-    store.scan(&filter, Seq(seqs.start), &mut |message| {
-        let seq = message.record().seq().0;
+    store.scan_meta(&filter, Seq(seqs.start), &mut |message| {
+        let seq = message.seq().0;
         if seq < seqs.end && part.seqs.len() < max {
             part.seqs.push(seq);
             return ControlFlow::Continue(());

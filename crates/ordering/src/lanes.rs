@@ -308,6 +308,11 @@ impl Lanes {
             Some((decided, hash)) if decided == seq => self.add_lane(hash),
             _ => self.open(message.subject(), message.headers()),
         };
+        self.lock_lane(seq, lane);
+    }
+
+    #[inline]
+    fn lock_lane(&mut self, seq: u64, lane: Option<usize>) {
         let Some(at) = lane else {
             self.ready.remove(&seq);
             return;
@@ -324,7 +329,12 @@ impl Lanes {
 
     /// Adds a skipped message to its lane. The `headers` matter only for header keys.
     pub fn enqueue(&mut self, seq: u64, subject: &[u8], headers: &[u8]) {
-        let Some(at) = self.open(subject, headers) else {
+        let lane = self.open(subject, headers);
+        self.enqueue_in(seq, lane);
+    }
+
+    fn enqueue_in(&mut self, seq: u64, lane: Option<usize>) {
+        let Some(at) = lane else {
             self.ready.insert(seq);
             return;
         };
@@ -334,6 +344,31 @@ impl Lanes {
                 backlog.queue.insert(backlog.place_of(seq), seq);
             }
         });
+    }
+
+    /// The key of a message, if it has one. The `headers` matter only for header keys.
+    pub fn key_for(&mut self, subject: &[u8], headers: &[u8]) -> Option<Box<[u8]>> {
+        self.write_key(subject, headers).then(|| self.key[..].into())
+    }
+
+    fn open_key(&mut self, key: Option<&[u8]>) -> Option<usize> {
+        self.free_key = None;
+        self.key.clear();
+        self.key.extend_from_slice(key?);
+        let hash = self.hash();
+        self.find(hash).or_else(|| self.add_lane(hash))
+    }
+
+    /// Like [`Self::lock`], with the result of [`Self::key_for`].
+    pub fn lock_key(&mut self, seq: u64, key: Option<&[u8]>) {
+        let lane = self.open_key(key);
+        self.lock_lane(seq, lane);
+    }
+
+    /// Like [`Self::enqueue`], with the result of [`Self::key_for`].
+    pub fn enqueue_key(&mut self, seq: u64, key: Option<&[u8]>) {
+        let lane = self.open_key(key);
+        self.enqueue_in(seq, lane);
     }
 
     pub fn set_tail(&mut self, pattern: &[u8], from: Option<u64>) {

@@ -34,6 +34,8 @@ pub struct Letters {
     sent: BTreeSet<(u64, u64)>,
     /// Letters with a failed attempt.
     failing: usize,
+    /// While the body of the first letter is being fetched: when to read it again, monotonic. Otherwise 0.
+    paused_until: u64,
     last_error: String,
     /// Whether `last_error` has not been logged yet.
     is_error_new: bool,
@@ -86,7 +88,7 @@ impl Letters {
     }
 
     pub(crate) fn next_attempt(&self) -> Option<u64> {
-        self.due.first().map(|(at, _)| *at)
+        self.due.first().map(|(at, _)| self.paused_until.max(*at))
     }
 
     pub(crate) fn deadline(&self) -> Option<u64> {
@@ -110,10 +112,34 @@ impl Letters {
         }
         self.deadline().filter(|at| *at <= now_ns)?;
         let (_, seq) = self.due.pop_first()?;
+        self.paused_until = 0;
         let letter = self.letters.get_mut(&seq)?;
         letter.at = now_ns.saturating_add(ACK_TIMEOUT_NS);
         self.sent.insert((letter.at, seq));
         Some(seq)
+    }
+
+    /// Puts back a letter whose body is being fetched, and sends none before `until_ns` or [`Self::resume`]. That is not a
+    /// failed attempt. The others wait too, or they would evict it from the cache.
+    pub fn pause_at(&mut self, seq: u64, until_ns: u64) {
+        if let Some(letter) = self.letters.get_mut(&seq)
+            && self.sent.remove(&(letter.at, seq))
+        {
+            letter.at = 0;
+            self.due.insert((0, seq));
+            self.paused_until = until_ns;
+        }
+    }
+
+    /// Whether a letter waits for its body.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.paused_until > 0 && !self.due.is_empty()
+    }
+
+    /// Ends the wait of [`Self::pause_at`].
+    pub const fn resume(&mut self) {
+        self.paused_until = 0;
     }
 
     /// Schedules another attempt for a letter that counts as sent.

@@ -6,6 +6,7 @@ use natterjack_jsapi::response::{self, StoredMessage};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
 use super::{Request, StreamApiRequest};
+use crate::stream::task::reads::{Attempt, ColdGet};
 use crate::stream::task::{StreamContext, StreamTask};
 
 /// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
@@ -22,22 +23,38 @@ pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, A
 
 impl StreamApiRequest {
     /// Responds with a stored message. As in nats-server, a successful get is neither counted nor audited.
-    pub(super) fn get_message(&self, cx: &mut StreamContext) {
-        match self.find_message(cx) {
-            Ok(found) => cx.outbox.send_response(&self.request.reply, &found),
-            failure @ Err(_) => self.finish(cx, failure),
+    pub(super) fn get_message(self, task: &mut StreamTask) {
+        if self.try_get_message(&mut task.cx) != Attempt::Answered {
+            task.park(ColdGet::Api(Box::new(self)));
         }
     }
 
-    fn find_message(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
+    /// Responds to the get, unless its message is being fetched.
+    pub(crate) fn try_get_message(&self, cx: &mut StreamContext) -> Attempt {
+        match self.find_message(cx) {
+            Ok(Some(found)) => cx.outbox.send_response(&self.request.reply, &found),
+            Ok(None) => return Attempt::Waits,
+            Err(error) => self.refuse(cx, error),
+        }
+        Attempt::Answered
+    }
+
+    /// Size of the request.
+    pub(crate) fn bytes(&self) -> usize {
+        self.request.suffix.len() + self.request.reply.len() + self.request.body.len()
+    }
+
+    /// Returns `None` while the message is being fetched.
+    fn find_message(&self, cx: &mut StreamContext) -> Result<Option<Vec<u8>>, ApiError> {
         let params = parse_msg_get(&self.request, self.account.is_strict())?;
         cx.group.check_last_get(&params)?;
-        let found = match direct::find(cx.group.store(), &params) {
-            Some(found) => found,
-            None if direct::is_damaged(cx.group.store(), &params) => {
+        let found = match direct::try_find(cx.group.store(), &params) {
+            Ok(Some(found)) => found,
+            Err(_cold) => return Ok(None),
+            Ok(None) if direct::is_damaged(cx.group.store(), &params) => {
                 return Err(errors::stream_general("message is damaged"));
             }
-            None => return Err(errors::NO_MESSAGE_FOUND),
+            Ok(None) => return Err(errors::NO_MESSAGE_FOUND),
         };
         let message = StoredMessage {
             subject: found.subject(),
@@ -48,7 +65,7 @@ impl StreamApiRequest {
         };
         let mut out = Vec::new();
         response::message(&mut out, &message);
-        Ok(out)
+        Ok(Some(out))
     }
 
     pub(super) fn delete_message(self, task: &mut StreamTask) {

@@ -88,7 +88,7 @@ impl StreamApiRequest {
             StreamCall::Info => self.stream_info(&mut task.cx),
             StreamCall::Purge if self.request.is_fill() => return self.fill(task),
             StreamCall::Purge => return self.purge(task),
-            StreamCall::GetMessage => return self.get_message(&mut task.cx),
+            StreamCall::GetMessage => return self.get_message(task),
             StreamCall::DeleteMessage => return self.delete_message(task),
             // A server that was just deposed has no live consumers, and would deny that they exist.
             _ if task.cx.is_follower => return,

@@ -280,6 +280,7 @@ impl StreamTask {
             self.cx.group.on_tick(now, &mut self.cx.outbox);
         }
         self.release_gets(now.mono_ns);
+        self.retry_parked_gets(now.mono_ns);
         self.run_policies(now);
         self.consumer_groups
             .maintain(&mut self.cx, &mut self.proposals, now);

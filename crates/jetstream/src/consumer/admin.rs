@@ -114,11 +114,11 @@ impl Consumers {
         if consumer.config.ack_policy != AckPolicy::FlowControl || !is_in_range {
             return copied;
         }
-        store.scan(
+        store.scan_meta(
             &consumer.filters,
             Seq(state.floor.stream.saturating_add(1)),
             &mut |passing| {
-                let seq = passing.record().seq().0;
+                let seq = passing.seq().0;
                 if seq > sseq {
                     return ControlFlow::Break(());
                 }
@@ -146,7 +146,7 @@ impl Consumers {
                 let pending = consumer.state.pending.iter().map(|p| p.sseq);
                 // After a filter update, `next` says nothing about subjects that no longer match.
                 let filters = &consumer.filters;
-                let is_wanted = |seq: &u64| store.load(Seq(*seq)).is_ok_and(|m| filters.matches(m.subject()));
+                let is_wanted = |seq: &u64| store.meta(Seq(*seq)).is_ok_and(|m| filters.matches(m.subject()));
                 let copied = pending.take_while(|seq| *seq < next).filter(is_wanted);
                 consumer.unconfirmed_copies.extend(copied);
                 consumer.unconfirmed_copies.retain(|seq| *seq < next);

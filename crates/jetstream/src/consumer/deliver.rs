@@ -95,6 +95,7 @@ impl Consumer {
         budget: &mut Budget,
     ) -> (StopReason, Vec<(u64, u64)>) {
         let mut released = Vec::new();
+        self.cold = None;
         if self.is_remote {
             return (StopReason::Idle, released);
         }
@@ -123,6 +124,10 @@ impl Consumer {
                 return (StopReason::Idle, released);
             }
             let Some(next) = self.next_message(now, store, fx) else {
+                if self.cold.is_some() {
+                    self.limit_cold_pulls(now);
+                    return (StopReason::Idle, released);
+                }
                 let held = self.hold_until > now.mono_ns;
                 if !held && self.lanes().is_some_and(|lanes| lanes.steps == 0) {
                     // Skipping has used up this turn.
@@ -152,6 +157,9 @@ impl Consumer {
     }
 
     fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<NextMessage> {
+        if self.cold.is_some() {
+            return None;
+        }
         self.resume_isolated();
         while let Some(sseq) = self.redeliver.front().copied().or_else(|| self.resume_delayed()) {
             let count = self.state.count(sseq).max(1).saturating_add(1);
@@ -164,10 +172,11 @@ impl Consumer {
             if self.isolate(sseq, count) {
                 continue;
             }
-            match self.load(store, sseq) {
-                Ok(message) => return Some(NextMessage { message, count }),
-                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
-                Err(_) => {}
+            match self.try_load(store, sseq) {
+                Ok(Ok(message)) => return Some(NextMessage { message, count }),
+                Ok(Err(LoadError::Lost)) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
+                Ok(Err(_)) => {}
+                Err(cold) => return self.wait_for(now, cold),
             }
             self.pop_redelivery();
             self.change(Change::Removed { sseq });
@@ -194,7 +203,7 @@ impl Consumer {
         let wait = self.repair_wait.get_or_insert_with(|| {
             // The store finds damage on reading, and the other redeliveries may be in the same segment.
             for sseq in &self.redeliver {
-                let _probed = store.load(Seq(*sseq));
+                let _probed = store.meta(Seq(*sseq));
             }
             RepairWait {
                 until: now.mono_ns.saturating_add(REPAIR_WAIT_NS),
@@ -244,15 +253,16 @@ impl Consumer {
         self.urgent = true;
     }
 
-    /// Breaks with the next message of `last_per_subject`, or with `None` while that waits for its repair.
+    /// Breaks with the next message of `last_per_subject`, or with `None` while that is repaired or fetched.
     pub(super) fn next_listed(&mut self, now: Now, store: &dyn MsgStore) -> ControlFlow<Option<Message>> {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
-            match store.load(Seq(sseq)) {
-                Ok(message) => return ControlFlow::Break(Some(message)),
-                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => {
+            match self.try_load(store, sseq) {
+                Ok(Ok(message)) => return ControlFlow::Break(Some(message)),
+                Ok(Err(LoadError::Lost)) if self.awaits_repair(now, store, &[Seq(sseq)]) => {
                     return ControlFlow::Break(None);
                 }
-                Err(_) => {}
+                Ok(Err(_)) => {}
+                Err(cold) => return ControlFlow::Break(self.wait_for(now, cold)),
             }
             self.last_list.seqs.pop_front();
             self.num_pending = self.num_pending.saturating_sub(1);
@@ -288,7 +298,11 @@ impl Consumer {
             return listed.map(|message| NextMessage { message, count: 1 });
         }
         let from = self.scan_start();
-        let found = store.next(&self.filters, Seq(from));
+        let found = match store.try_next(&self.filters, Seq(from)) {
+            Ok(found) => found,
+            Err(cold) if self.awaits_repair_of(now, store, &(from..cold.seq.0)) => return None,
+            Err(cold) => return self.wait_for_next(now, store, cold),
+        };
         let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
         if self.awaits_repair_of(now, store, &skipped) {
             return None;

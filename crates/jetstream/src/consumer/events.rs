@@ -106,7 +106,7 @@ impl Consumers {
         let state = store.state();
         let first_remaining = purged.map(|filter| {
             let only = FilterSet::new(vec![filter.clone()]);
-            let next = store.next(&only, state.first_seq);
+            let next = store.next_meta(&only, state.first_seq);
             next.map_or_else(|| state.last_seq.next(), |m| m.seq()).0
         });
         let ids: Vec<u32> = self.ids().collect();

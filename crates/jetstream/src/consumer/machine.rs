@@ -10,12 +10,14 @@ use natterjack_ordering::Tracker;
 use natterjack_store::{LoadError, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
+use super::cold::ColdWait;
 use super::config::{filters, sample_percent};
 use super::deliver::RepairWait;
 use super::persistence::delta::Change;
 use super::persistence::state::State;
 use super::pull::WaitingPull;
 use super::push::FlowControl;
+use super::settings::Rebuild;
 use super::start::LastPerSubject;
 use crate::clock::Now;
 use crate::stream::is_stored;
@@ -97,6 +99,9 @@ pub struct Consumer {
     pub(crate) is_repairable: bool,
     /// The latest wait for a repair, until the stream has no damaged messages.
     pub(crate) repair_wait: Option<RepairWait>,
+    pub(crate) cold: Option<ColdWait>,
+    /// The progress in rebuilding the lanes, if an offloaded message has interrupted that.
+    pub(crate) rebuild: Option<Box<Rebuild>>,
     /// No message between the cursor and this sequence matches the filters. Avoids a rescan.
     pub(crate) no_match_before: u64,
     /// Time at which the bytes sent so far would have left at exactly the rate limit, monotonic.
@@ -208,6 +213,8 @@ impl Consumer {
             hold_until: 0,
             is_repairable: false,
             repair_wait: None,
+            cold: None,
+            rebuild: None,
             rate_limited_until: 0,
             is_rate_charged: false,
             no_match_before: 0,
@@ -297,7 +304,7 @@ impl Consumer {
     /// Applies new filters to the list of `last_per_subject`.
     pub(crate) fn apply_new_filters(&mut self, store: &mut dyn MsgStore) {
         let filters = &self.filters;
-        let wanted = |s: &u64| match store.load(Seq(*s)) {
+        let wanted = |s: &u64| match store.meta(Seq(*s)) {
             Ok(message) => filters.matches(message.subject()),
             Err(error) => error == LoadError::Lost,
         };
@@ -313,7 +320,7 @@ impl Consumer {
         let known: BTreeSet<u64> = pending.chain(settled.copied()).collect();
         let mut has_stale_pending = false;
         for sseq in known {
-            match self.load(store, sseq) {
+            match self.meta(store, sseq) {
                 Ok(message) => has_stale_pending |= !self.filters.matches(message.subject()),
                 Err(LoadError::Lost) => {}
                 Err(_) => self.change(Change::Removed { sseq }),

@@ -3,6 +3,7 @@
 
 mod ack;
 mod admin;
+mod cold;
 pub mod config;
 mod deliver;
 mod events;
@@ -85,6 +86,8 @@ pub struct Consumers {
     pub(crate) has_older_servers: bool,
     /// Consumers whose pending messages may no longer match their filters, after a filter update.
     stale_pending: BTreeSet<u32>,
+    /// Consumers that have met an offloaded message since the last fetch.
+    cold: BTreeSet<u32>,
     deadlines: BTreeSet<(u64, u32)>,
     runnable: VecDeque<u32>,
     dirty: Vec<u32>,
@@ -410,6 +413,7 @@ impl Consumers {
     pub fn apply_delete(&mut self, id: u32, line: &str, fx: &mut dyn Effects) -> Option<String> {
         self.unindex(id);
         self.stale_pending.remove(&id);
+        self.cold.remove(&id);
         let mut consumer = self.slots.remove(&id)?;
         if line != LEADERSHIP_CHANGE {
             self.outgoing.flush(id, fx);

@@ -30,6 +30,8 @@ pub(crate) struct WaitingPull {
     /// When the request expires, monotonic.
     pub(crate) expires: Option<u64>,
     pub(crate) no_wait: bool,
+    /// When a `no_wait` request without an expiry ends, once it has met an offloaded message, monotonic.
+    pub(super) cold_until: Option<u64>,
     pub(crate) delivered: u64,
     pub(super) heartbeat: u64,
     pub(super) next_heartbeat: u64,
@@ -43,7 +45,11 @@ pub(crate) struct WaitingPull {
 
 impl WaitingPull {
     pub(crate) fn is_expired(&self, now: Now) -> bool {
-        self.expires.is_some_and(|at| at <= now.mono_ns)
+        self.ends_at().is_some_and(|at| at <= now.mono_ns)
+    }
+
+    fn ends_at(&self) -> Option<u64> {
+        self.expires.or(self.cold_until)
     }
 
     /// Formats the `Nats-Pending-*` headers of a status. As on nats-server, the count is negative for a request without
@@ -117,6 +123,7 @@ impl Consumer {
             // A negative expiry has already passed.
             expires: (pull.expires.0 != 0).then(|| now.mono_ns.saturating_add(pull.expires.as_u64())),
             no_wait: pull.no_wait,
+            cold_until: None,
             delivered: 0,
             heartbeat: pull.idle_heartbeat.as_u64(),
             next_heartbeat: now.mono_ns.saturating_add(pull.idle_heartbeat.as_u64()),
@@ -171,7 +178,7 @@ impl Consumer {
     /// Answers a `no_wait` request for which there is no message; returns whether it did.
     fn refuse_no_wait(&self, pull: &Pull, reply: &[u8], fx: &mut dyn Effects) -> bool {
         let available = self.num_pending.saturating_add(self.due_count() as u64);
-        if available == 0 {
+        if available == 0 && self.cold.is_none() {
             if pull.expires == Nanos(0) {
                 send_status(fx, reply, "404 No Messages", "");
                 return true;
@@ -322,7 +329,7 @@ impl Consumer {
 
     /// When the next request expires or needs a heartbeat.
     pub(crate) fn pull_deadline(&self) -> Option<u64> {
-        let ends = self.waiting.iter().filter_map(|w| w.expires);
+        let ends = self.waiting.iter().filter_map(WaitingPull::ends_at);
         let heartbeats = self
             .waiting
             .iter()

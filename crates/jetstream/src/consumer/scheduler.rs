@@ -104,6 +104,9 @@ impl Consumers {
                 .messages
                 .saturating_sub(messages.saturating_sub(turn.messages));
             left.bytes = turn.bytes;
+            if consumer.cold.is_some() {
+                self.cold.insert(id);
+            }
             if stopped == StopReason::Budget {
                 consumer.runnable = true;
             }

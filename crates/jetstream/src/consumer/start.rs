@@ -75,7 +75,7 @@ pub(crate) fn starting_point(
             let time = config.opt_start_time.unwrap_or(GoTime::ZERO);
             let start = store.seq_at_time(time.0).0.max(first);
             // nats-server skips ahead to the stream's first match, unless that is its last message.
-            let matched = store.next(&set, Seq(first)).map(|message| message.seq().0);
+            let matched = store.next_meta(&set, Seq(first)).map(|message| message.seq().0);
             matched
                 .filter(|seq| *seq < state.last_seq.0)
                 .map_or(start, |seq| seq.max(start))

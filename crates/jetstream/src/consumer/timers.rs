@@ -33,7 +33,8 @@ impl Consumer {
         // As on nats-server, a due heartbeat or expiry also ends `no_wait` requests that got messages, even of a
         // consumer at its limit.
         let is_timed = self.pull_deadline().is_some_and(|at| at <= now.mono_ns);
-        let is_held = self.hold_until > now.mono_ns;
+        let is_held = self.hold_until > now.mono_ns || self.cold.is_some();
+        self.retry_cold(now);
         if self.hold_until > 0 && self.hold_until <= now.mono_ns {
             self.hold_until = 0;
             self.runnable = true;
@@ -172,6 +173,7 @@ impl Consumer {
         [
             due,
             hold,
+            self.cold.map(|wait| wait.retry_at),
             pause,
             heartbeat,
             pin,

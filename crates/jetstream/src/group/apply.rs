@@ -450,8 +450,7 @@ impl StreamGroup {
         } = self;
         let from = stream.store.state().first_seq;
         let schedules = &stream.schedules;
-        stream.store.scan(&all, from, &mut |passing| {
-            let record = passing.record();
+        stream.store.scan_meta(&all, from, &mut |record| {
             let (seq, subject) = (record.seq(), record.subject());
             if !schedules.is_active(subject, seq)
                 && is_chosen(consumers, subject)

@@ -9,7 +9,7 @@ use natterjack_jsapi::ApiError;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::json::GoJson as _;
 use natterjack_jsapi::stream::StreamState;
-use natterjack_store::{NewRecord, Seq, Snapshot, flags};
+use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::routable::Routable;
 
 pub use self::incoming::FillWait;
@@ -34,11 +34,24 @@ fn invalid_archive() -> ApiError {
 }
 
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
-/// more.
-pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) -> Option<Seq> {
+/// more. An offloaded message is returned until it has been fetched.
+pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, from: Seq) -> Option<Seq> {
+    try_pack_messages(snapshot, packer, from).unwrap_or_else(|cold| Some(cold.seq))
+}
+
+/// Like [`pack_messages`], for a caller that can wait.
+///
+/// # Errors
+/// The message at which to continue is being fetched. The earlier ones are packed.
+#[doc(hidden)]
+pub fn try_pack_messages(
+    snapshot: &Snapshot,
+    packer: &mut Packer,
+    mut from: Seq,
+) -> Result<Option<Seq>, Cold> {
     let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0_usize);
     let mut is_full = false;
-    snapshot.scan(from, &mut |seq, found| {
+    snapshot.try_scan(from, &mut |seq, found| {
         from = seq.next();
         if let Ok(passing) = found {
             let record = passing.record();
@@ -53,8 +66,8 @@ pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) ->
         } else {
             ControlFlow::Continue(())
         }
-    });
-    is_full.then_some(from)
+    })?;
+    Ok(is_full.then_some(from))
 }
 
 impl StreamGroup {

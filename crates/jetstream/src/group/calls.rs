@@ -64,7 +64,7 @@ impl StreamGroup {
         consumer.is_some_and(|c| {
             self.stream
                 .store
-                .load(Seq(seq))
+                .meta(Seq(seq))
                 .is_ok_and(|m| c.is_skipped(seq, m.subject()))
         })
     }
@@ -116,7 +116,7 @@ impl StreamGroup {
 
     /// Whether the consumer's filters match message `seq`, so that its client may acknowledge it.
     fn may_release_untracked(&self, id: u32, seq: u64) -> bool {
-        let message = self.stream.store.load(Seq(seq));
+        let message = self.stream.store.meta(Seq(seq));
         let consumer = self.consumers.get(id);
         message.is_ok_and(|m| consumer.is_some_and(|c| c.filters.matches(m.subject())))
     }
@@ -134,7 +134,7 @@ impl StreamGroup {
             Retention::Limits => {}
             Retention::WorkQueue | Retention::Interest => {
                 for seq in first..=last {
-                    let Ok(message) = self.stream.store.load(Seq(seq)) else {
+                    let Ok(message) = self.stream.store.meta(Seq(seq)) else {
                         continue;
                     };
                     if self.consumers.needed(seq, message.subject()) {
@@ -188,6 +188,13 @@ impl StreamGroup {
             }
         }
         more
+    }
+
+    /// Lets the readers that wait for offloaded messages try again, because a fetch has ended. Call [`Self::run`] next.
+    #[doc(hidden)]
+    pub fn on_fetched(&mut self, now: Now) {
+        self.consumers.on_fetched(now);
+        self.stream.late_ttls.resume(self.stream.store.as_ref());
     }
 
     /// Runs due timers: redeliveries, heartbeats, expired messages, inactive consumers.
@@ -247,7 +254,7 @@ impl StreamGroup {
                 let keeps = self
                     .stream
                     .store
-                    .load(item.seq)
+                    .meta(item.seq)
                     .is_ok_and(|m| self.has_interest(m.subject()));
                 if keeps && self.stream.add_delete_marker(now, &item, &mut self.batch) {
                     continue;
@@ -362,7 +369,7 @@ impl StreamGroup {
         // The deletion of a damaged message accepts its loss, which a bucket must allow too.
         let is_damaged = || {
             matches!(
-                self.stream.store.load(Seq(seq)),
+                self.stream.store.meta(Seq(seq)),
                 Err(natterjack_store::LoadError::Lost)
             )
         };

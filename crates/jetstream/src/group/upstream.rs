@@ -104,7 +104,7 @@ impl StreamGroup {
         let store = &self.stream.store;
         let first_own = store.seq_at_time(self.stream.created.0);
         let last = store.last_matching(&FilterSet::all(), first_own.previous())?;
-        Some(store.load(last).ok()?.ts_ns())
+        Some(store.meta(last).ok()?.ts_ns())
     }
 
     /// Skips sequences that the origin of a mirror no longer has.
@@ -228,7 +228,8 @@ impl StreamGroup {
         }
     }
 
-    /// Reads a page of messages for a stream that copies this one.
+    /// Reads a page of messages for a stream that copies this one. It ends before a message that is being fetched, so
+    /// it may be empty although messages are pending.
     pub fn read_page(&mut self, request: &PageRequest) -> Page {
         let identity = self.identity_for(&request.identity);
         let mut from = match request.start {
@@ -250,19 +251,22 @@ impl StreamGroup {
         let last = self.stream.store.state().last_seq;
         let mut bytes = 0_usize;
         let mut is_full = false;
-        self.stream.store.scan(&request.filters, from, &mut |passing| {
-            let message = passing.message();
-            from = message.seq().next();
-            bytes = bytes.saturating_add(message.body().len());
-            page.messages.push(message);
-            is_full = page.messages.len() >= PAGE_MESSAGES_MAX || bytes >= PAGE_BYTES_MAX;
-            if is_full {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        });
-        if is_full && from <= last {
+        let scanned = self
+            .stream
+            .store
+            .try_scan(&request.filters, from, &mut |passing| {
+                let message = passing.message();
+                from = message.seq().next();
+                bytes = bytes.saturating_add(message.body().len());
+                page.messages.push(message);
+                is_full = page.messages.len() >= PAGE_MESSAGES_MAX || bytes >= PAGE_BYTES_MAX;
+                if is_full {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            });
+        if (is_full || scanned.is_err()) && from <= last {
             page.pending = self.stream.store.num_pending(&request.filters, from, false).count;
         }
         page

@@ -298,23 +298,25 @@ impl Stream {
                 message.headers.len(),
                 message.payload.len(),
             );
-            let freed = if replaces {
+            let total = state.bytes.saturating_add(overlay.bytes).saturating_add(size);
+            let freed = if replaces && total > max {
                 self.oldest_size(message.subject)
             } else {
                 0
             };
-            if state.bytes.saturating_add(overlay.bytes).saturating_add(size) > max.saturating_add(freed) {
+            if total > max.saturating_add(freed) {
                 return fail("maximum bytes exceeded");
             }
         }
         if full { fail(SUBJECT_FULL) } else { Ok(()) }
     }
 
+    /// Zero while that message is being fetched, so that the stream stays within its limit.
     fn oldest_size(&self, subject: &[u8]) -> u64 {
         let Some(message) = self
             .store
             .first_for(subject)
-            .and_then(|seq| self.store.load(seq).ok())
+            .and_then(|seq| self.store.try_load(seq).ok()?.ok())
         else {
             return 0;
         };

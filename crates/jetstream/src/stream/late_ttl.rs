@@ -18,6 +18,8 @@ pub(crate) struct LateTtls {
     expiries: BTreeSet<(i64, Seq)>,
     /// Sequence of the last such message ever found. Checkpoints keep it, to bound the scan after a restart.
     pub(crate) last: Seq,
+    /// The first and last sequence of the rest of a search that an offloaded message has interrupted.
+    unsearched: Option<(Seq, Seq)>,
 }
 
 impl LateTtls {
@@ -38,7 +40,16 @@ impl LateTtls {
 
     /// Scans the messages up to `last` for such TTLs.
     pub(crate) fn search(&mut self, store: &dyn MsgStore, last: Seq) {
-        store.scan(&FilterSet::all(), store.state().first_seq, &mut |passing| {
+        self.unsearched = Some((store.state().first_seq, last));
+        self.resume(store);
+    }
+
+    /// Continues an interrupted search, if there is one.
+    pub(crate) fn resume(&mut self, store: &dyn MsgStore) {
+        let Some((from, last)) = self.unsearched.take() else {
+            return;
+        };
+        let scanned = store.try_scan(&FilterSet::all(), from, &mut |passing| {
             let record = passing.record();
             if record.seq() > last {
                 return ControlFlow::Break(());
@@ -46,6 +57,12 @@ impl LateTtls {
             self.record(record);
             ControlFlow::Continue(())
         });
+        if let Err(cold) = scanned
+            && cold.seq <= last
+        {
+            self.unsearched = Some((cold.seq, last));
+            self.last = self.last.max(last);
+        }
     }
 
     /// Drops the earliest entries while their messages are gone. Returns the next expiry.

@@ -1,7 +1,7 @@
 //! Delete markers, which replace the last message of a subject when it expires by age or TTL.
 
 use natterjack_jsapi::{Nanos, headers};
-use natterjack_store::{BatchBuilder, Due, Message, NewRecord, Seq, flags};
+use natterjack_store::{BatchBuilder, Due, Message, Meta, NewRecord, Seq, flags};
 
 use super::Stream;
 use super::header_block::{header, push_header};
@@ -22,11 +22,16 @@ impl Stream {
         if ttl.0 <= 0 {
             return false;
         }
-        let Ok(message) = self.store.load(due.seq) else {
+        let found = match self.store.try_load(due.seq) {
+            Ok(loaded) => loaded.ok().filter(|m| !is_delete_marker(m)).map(Meta::from),
+            // It is no marker: those have a TTL, and are never offloaded.
+            Err(_cold) => self.store.meta(due.seq).ok(),
+        };
+        let Some(message) = found else {
             return false;
         };
         let subject = message.subject();
-        if is_delete_marker(&message) || self.last_of(subject) != due.seq {
+        if self.last_of(subject) != due.seq {
             return false;
         }
         let seconds = u32::try_from(ttl.0 / 1_000_000_000).unwrap_or(u32::MAX - 1);

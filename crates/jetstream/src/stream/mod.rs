@@ -119,7 +119,7 @@ fn transform(src: &str, dest: &str) -> Option<Transform> {
 
 /// Whether message `seq` is in the stream. A damaged message counts, since another replica may repair it.
 pub(crate) fn is_stored(store: &dyn MsgStore, seq: Seq) -> bool {
-    matches!(store.load(seq), Ok(_) | Err(natterjack_store::LoadError::Lost))
+    matches!(store.meta(seq), Ok(_) | Err(natterjack_store::LoadError::Lost))
 }
 
 impl Stream {
@@ -218,10 +218,15 @@ impl Stream {
         self.fast_batches.clear();
         self.schedules.rewind();
         let last = self.overlay.last_seq;
-        let id = self.store.load(last).ok().and_then(|message| {
-            let id = header(message.headers(), natterjack_jsapi::headers::MSG_ID)?;
-            Some((Box::from(id), last))
-        });
+        let id = self
+            .store
+            .try_load(last)
+            .ok()
+            .and_then(Result::ok)
+            .and_then(|message| {
+                let id = header(message.headers(), natterjack_jsapi::headers::MSG_ID)?;
+                Some((Box::from(id), last))
+            });
         self.dedup.set_last(id);
         for upstream in &mut self.upstreams {
             upstream.position.seq = 0;

@@ -218,10 +218,11 @@ impl Stream {
         if let Some(counted) = self.overlay.counters.get(subject) {
             return Ok(counted.clone());
         }
-        let message = match self.store.last_for(subject).map(|seq| self.store.load(seq)) {
-            Some(Ok(message)) => message,
+        let message = match self.store.last_for(subject).map(|seq| self.store.try_load(seq)) {
+            Some(Ok(Ok(message))) => message,
+            Some(Err(_cold)) => return Err(errors::CLUSTER_NOT_AVAIL),
             // Counting from zero would permanently store a wrong total.
-            Some(Err(natterjack_store::LoadError::Lost)) => {
+            Some(Ok(Err(natterjack_store::LoadError::Lost))) => {
                 return Err(errors::MESSAGE_COUNTER_BROKEN);
             }
             _ => return Ok(CounterState::default()),

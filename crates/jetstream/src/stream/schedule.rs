@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_cron::{self as cron, BadSchedule};
 use natterjack_jsapi::{ApiError, errors, headers};
-use natterjack_store::{BatchBuilder, LoadError, Message, RecordView, Seq, flags};
+use natterjack_store::{BatchBuilder, Cold, LoadError, Message, RecordView, Seq, flags};
 use natterjack_subject::matches;
 use natterjack_subject::routable::Routable;
 
@@ -203,8 +203,8 @@ impl Stream {
             return in_flight.is_schedule;
         }
         self.store.last_for(subject).is_none_or(|seq| {
-            let last = self.store.load(seq);
-            last.is_ok_and(|last| value(last.headers(), headers::SCHEDULE).is_some())
+            let last = self.store.try_load(seq);
+            matches!(last, Ok(Ok(last)) if value(last.headers(), headers::SCHEDULE).is_some())
         })
     }
 
@@ -226,28 +226,36 @@ impl Stream {
         }
         let known = self.schedules.by_subject.get(&subject).map(|(seq, _)| *seq);
         let seq = known.or_else(|| self.store.last_for(&subject))?;
-        let message = self.store.load(seq).ok()?;
+        let Ok(loaded) = self.store.try_load(seq) else {
+            // Keep the schedule. It is read again when it is due.
+            self.schedules
+                .set(&subject, seq, now.wall_ns.saturating_add(RETRY_DELAY_NS));
+            return None;
+        };
+        let message = loaded.ok()?;
         if let Ok(due) = due(message.headers(), record.ts_ns(), now.wall_ns) {
             self.schedules.set(&subject, seq, due.at_ns);
         }
         None
     }
 
-    /// A schedule, and the last message of its source if there is one.
+    /// A schedule, and the last message of its source if there is one. One that is being fetched is reported as lost, since
+    /// both are read again later.
     fn load_with_source(&mut self, seq: Seq) -> Result<(Message, Option<Message>), LoadError> {
-        let schedule = self.store.load(seq)?;
+        let schedule = self.store.try_load(seq).unwrap_or(Err(LoadError::Lost))?;
         let source = value(schedule.headers(), headers::SCHEDULE_SOURCE)
             .and_then(|source| self.store.last_for(source));
-        Ok((schedule, source.map(|seq| self.store.load(seq)).transpose()?))
+        let source = source.map(|seq| self.store.try_load(seq).unwrap_or(Err(LoadError::Lost)));
+        Ok((schedule, source.transpose()?))
     }
 
     /// Whether a client's message follows the schedule `seq`. Older checkpoints still list such schedules.
-    fn is_ended(&mut self, subject: &[u8], seq: Seq) -> bool {
-        let later = self.store.last_for(subject).filter(|last| *last != seq);
-        later.is_some_and(|last| {
-            let last = self.store.load(last);
-            !last.is_ok_and(|last| value(last.headers(), headers::SCHEDULER).is_some())
-        })
+    fn is_ended(&mut self, subject: &[u8], seq: Seq) -> Result<bool, Cold> {
+        let Some(later) = self.store.last_for(subject).filter(|last| *last != seq) else {
+            return Ok(false);
+        };
+        let last = self.store.try_load(later)?;
+        Ok(!last.is_ok_and(|last| value(last.headers(), headers::SCHEDULER).is_some()))
     }
 
     /// Publishes the message of the next due schedule; returns `false` if none is due.
@@ -270,11 +278,13 @@ impl Stream {
                 .set(&subject, seq, now.wall_ns.saturating_add(IN_FLIGHT_DELAY_NS));
             return true;
         }
-        if self.is_ended(&subject, seq) {
-            return true;
-        }
+        let loaded = match self.is_ended(&subject, seq) {
+            Ok(true) => return true,
+            Ok(false) => self.load_with_source(seq),
+            Err(_cold) => Err(LoadError::Lost),
+        };
         let retry_ns = now.wall_ns.saturating_add(RETRY_DELAY_NS);
-        let (schedule, source) = match self.load_with_source(seq) {
+        let (schedule, source) = match loaded {
             Ok(both) => both,
             Err(LoadError::Lost) => {
                 self.schedules.set(&subject, seq, retry_ns);

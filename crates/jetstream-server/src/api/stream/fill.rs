@@ -58,7 +58,10 @@ impl StreamApiRequest {
         filled.state = cx.group.state();
         filled.more = has_more;
         if let Some(span) = digest {
-            filled.digest = run_blocking(span.first != span.last, || cx.group.digest_of(span));
+            match run_blocking(span.first != span.last, || cx.group.digest_of(span)) {
+                Ok(digest) => filled.digest = digest,
+                Err(error) => return self.refuse(cx, error),
+            }
         }
         let mut out = Vec::new();
         response::record(&mut out, self.kind, &filled);

@@ -11,8 +11,8 @@ use natterjack_net::spawn::run_blocking;
 
 use super::Reply;
 use crate::storage::strays;
-use crate::stream::subscriptions;
 use crate::stream::task::{Ended, StreamTask};
+use crate::stream::{Stream, subscriptions};
 use crate::time;
 
 /// A change of a stream's settings or lifecycle.
@@ -38,6 +38,8 @@ pub(crate) enum Control {
     },
     /// The store asks for upkeep.
     UpkeepSoon,
+    /// A fetch of offloaded messages has ended, so their readers try again.
+    ColdFetched,
     /// Logs the consumers' delayed changes, and replies once they are committed.
     FlushConsumers(Reply<()>),
     /// Stops serving before a shutdown.
@@ -89,6 +91,7 @@ impl Control {
                 None => reply.send(Outcome::Done),
             },
             Self::UpkeepSoon => task.upkeep.schedule_soon(),
+            Self::ColdFetched => task.on_cold_fetched(),
             Self::FlushConsumers(reply) => {
                 if !cx.is_follower && cx.group.expedite_changes() {
                     let ticket = task.proposals.ticket(|_, _| reply.done());
@@ -110,6 +113,15 @@ impl Control {
                 task.end(reply);
             }
         }
+    }
+}
+
+impl Stream {
+    /// Wakes the readers that wait for offloaded messages. Any thread may call this after a fetch. A failed fetch must
+    /// not be repeated at once, since the readers ask for it again.
+    #[doc(hidden)]
+    pub fn on_cold_fetched(&self) {
+        self.send(Control::ColdFetched);
     }
 }
 

@@ -1,13 +1,14 @@
 //! Direct get, which responds with the stored messages themselves instead of JSON.
 
 use natterjack_jetstream::Effects as _;
-use natterjack_jetstream::direct::{self, Answer, Many};
+use natterjack_jetstream::direct::{self, Answer, Lookup, Many, Step};
 use natterjack_jsapi::json;
 use natterjack_jsapi::request::MsgGet;
 use natterjack_net::mailbox::ByteReservation;
 use natterjack_store::Message;
 
 use super::context::StreamContext;
+use super::reads::Attempt;
 
 /// A direct get. `subject` is the part of the request's subject after the stream's name, and may be empty.
 pub(crate) struct DirectGet {
@@ -15,18 +16,75 @@ pub(crate) struct DirectGet {
     pub(crate) subject: Vec<u8>,
     pub(crate) body: Vec<u8>,
     pub(crate) is_level_supported: bool,
-    /// Counts the request against the inbox until it is answered.
+    /// Counts the request against the inbox until it is answered or parked.
     pub(crate) claim: ByteReservation,
 }
 
 impl DirectGet {
-    pub(super) fn answer(self, cx: &mut StreamContext) {
-        if self.is_level_supported {
-            direct_get(cx, &self.reply, &self.subject, &self.body);
-        } else {
-            refuse_api_level(cx, &self.reply);
+    /// Answers the request, or returns it if it has to wait for an offloaded message.
+    pub(super) fn answer(self, cx: &mut StreamContext) -> Option<Box<OpenGet>> {
+        let Self {
+            reply, claim: _claim, ..
+        } = self;
+        if !self.is_level_supported {
+            refuse_api_level(cx, &reply);
+            return None;
         }
-        drop(self.claim);
+        let params = parse(&self.subject, &self.body)
+            .inspect_err(|line| send_status(cx, &reply, line))
+            .ok()?;
+        // The whole batch may be queued at once, and must not turn its reader into a slow consumer.
+        let max_bytes = cx.outbox.host.options().limits.max_pending_bytes as u64 / 2;
+        let mut get = OpenGet {
+            bytes: reply.len() + self.subject.len() + self.body.len(),
+            lookup: Lookup::new(&params, max_bytes),
+            reply,
+            params,
+        };
+        (get.retry(cx) != Attempt::Answered).then(|| Box::new(get))
+    }
+}
+
+/// A valid direct get, and how much of it is answered.
+pub(crate) struct OpenGet {
+    reply: Vec<u8>,
+    params: MsgGet,
+    lookup: Lookup,
+    /// Size of the request.
+    pub(super) bytes: usize,
+}
+
+impl OpenGet {
+    /// Sends the messages that are at hand.
+    pub(super) fn retry(&mut self, cx: &mut StreamContext) -> Attempt {
+        let (sent, last) = self.lookup.returned();
+        // Responses to a `multi_last` request always have headers.
+        let no_headers = self.params.no_hdr && self.params.multi_last.is_empty();
+        let checked = cx.group.check_last_get(&self.params).map_err(|_| direct::DAMAGED);
+        match checked.and_then(|()| self.lookup.advance(cx.group.store(), &self.params)) {
+            Ok(Step::Done(Answer::One(message))) => send_message(cx, &self.reply, &message, None, no_headers),
+            Ok(Step::Done(Answer::Many(many))) => {
+                send_part(cx, &self.reply, &many, last, no_headers);
+                let uncounted = if no_headers {
+                    sent + many.messages.len() as u64
+                } else {
+                    0
+                };
+                let end = self.lookup.end_of_batch(&many, many.pending + uncounted);
+                cx.outbox.send(&self.reply, None, end.as_bytes(), &[]);
+            }
+            Ok(Step::Waits(many)) if many.messages.is_empty() => return Attempt::Waits,
+            Ok(Step::Waits(many)) => {
+                send_part(cx, &self.reply, &many, last, no_headers);
+                return Attempt::Advanced;
+            }
+            Err(line) => send_status(cx, &self.reply, line),
+        }
+        Attempt::Answered
+    }
+
+    pub(super) fn fail(&self, cx: &mut StreamContext) {
+        send_status(cx, &self.reply, direct::TIER_UNAVAILABLE);
     }
 }
 
@@ -35,20 +93,12 @@ pub(super) fn refuse_api_level(cx: &mut StreamContext, reply: &[u8]) {
     send_status(cx, reply, "412 Required Api Level");
 }
 
-fn direct_get(cx: &mut StreamContext, reply: &[u8], subject: &[u8], body: &[u8]) {
-    match lookup(cx, subject, body) {
-        Ok((Answer::One(message), no_headers)) => send_message(cx, reply, &message, None, no_headers),
-        Ok((Answer::Many(many), no_headers)) => send_batch(cx, reply, &many, no_headers),
-        Err(line) => send_status(cx, reply, line),
-    }
-}
-
 fn send_status(cx: &mut StreamContext, reply: &[u8], line: &str) {
     let block = format!("NATS/1.0 {line}\r\n\r\n");
     cx.outbox.send(reply, None, block.as_bytes(), &[]);
 }
 
-fn lookup(cx: &mut StreamContext, subject: &[u8], body: &[u8]) -> Result<(Answer, bool), direct::Status> {
+fn parse(subject: &[u8], body: &[u8]) -> Result<MsgGet, direct::Status> {
     let mut params: MsgGet = if body.is_empty() {
         if subject.is_empty() {
             return Err(direct::EMPTY_REQUEST);
@@ -69,12 +119,7 @@ fn lookup(cx: &mut StreamContext, subject: &[u8], body: &[u8]) -> Result<(Answer
         params.last_by_subj = String::from_utf8_lossy(subject).into_owned();
     }
     direct::check(&params)?;
-    // The whole batch is queued at once, and must not turn its reader into a slow consumer.
-    let max_bytes = cx.outbox.host.options().limits.max_pending_bytes as u64 / 2;
-    cx.group.check_last_get(&params).map_err(|_| direct::DAMAGED)?;
-    let found = direct::answer(cx.group.store(), &params, max_bytes)?;
-    // Responses to a `multi_last` request always have headers.
-    Ok((found, params.no_hdr && params.multi_last.is_empty()))
+    Ok(params)
 }
 
 fn send_message(
@@ -94,17 +139,13 @@ fn send_message(
     cx.outbox.send(reply, None, &headers, message.payload());
 }
 
-fn send_batch(cx: &mut StreamContext, reply: &[u8], many: &Many, no_headers: bool) {
+/// Sends the messages of a batch that follow the one with the sequence `last`.
+fn send_part(cx: &mut StreamContext, reply: &[u8], many: &Many, mut last: u64, no_headers: bool) {
     // As in nats-server, each message's header counts the messages that remain.
-    let total = many.pending + many.messages.len() as u64;
-    let mut remaining = total;
-    let mut last = 0;
+    let mut remaining = many.pending + many.messages.len() as u64;
     for message in &many.messages {
         remaining -= 1;
         send_message(cx, reply, message, Some((remaining, last)), no_headers);
         last = message.seq().0;
     }
-    let pending = if no_headers { total } else { remaining };
-    let end = direct::end_of_batch(many, pending);
-    cx.outbox.send(reply, None, end.as_bytes(), &[]);
 }

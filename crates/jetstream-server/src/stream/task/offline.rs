@@ -130,6 +130,7 @@ impl StreamTask {
         stream.backlog.release();
         self.routing.unwatch_all(&self.cx);
         self.proposals.abandon();
+        self.fail_parked_gets();
         self.reads = super::Reads::default();
         self.creations = super::CreationQueue::default();
         let members = stream.all_members();

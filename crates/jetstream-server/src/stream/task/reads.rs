@@ -1,8 +1,10 @@
-//! Reads of a stream, and the three queues in which they wait until they cannot return stale data.
+//! Reads of a stream, and the three queues in which they wait until they cannot return stale data. A fourth
+//! has the gets that wait for offloaded messages.
 
 mod follower;
 mod in_flight;
 mod lease;
+mod parked;
 
 use std::sync::Arc;
 
@@ -12,6 +14,8 @@ use natterjack_store::LogIndex;
 use self::follower::{DeferredGets, Progress};
 use self::in_flight::DeferredReads;
 use self::lease::LeaseWaiters;
+use self::parked::ParkedGets;
+pub(crate) use self::parked::{Attempt, ColdGet};
 use super::StreamTask;
 use super::consumer_creation::Creation;
 use super::context::StreamContext;
@@ -67,7 +71,11 @@ impl Read {
                 info.config = cx.group.stream().config().clone();
                 reply.send(info);
             }
-            Self::DirectGet(get) => get.answer(cx),
+            Self::DirectGet(get) => {
+                if let Some(open) = get.answer(cx) {
+                    task.park(ColdGet::Direct(open));
+                }
+            }
             Self::Reader(creation) => creation.enqueue(task),
             Self::Pull {
                 consumer,
@@ -113,12 +121,14 @@ pub(super) struct Reads {
     in_flight: DeferredReads,
     follower: DeferredGets,
     lease: LeaseWaiters,
+    parked: ParkedGets,
 }
 
 impl Reads {
-    /// When a follower answers its oldest read although it is behind.
+    /// When a follower answers its oldest read although it is behind, or the parked gets are retried.
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        self.follower.deadline_ns()
+        let deadlines = [self.follower.deadline_ns(), self.parked.deadline_ns()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Queues `read` until `consistency` is reached. Returns it if it can be answered now.
@@ -148,11 +158,32 @@ impl StreamTask {
         }
     }
 
-    /// Answers all reads that wait for in-flight entries, applied or not.
+    /// Answers all reads that wait for in-flight entries, applied or not, and fails the parked gets.
     pub(super) fn run_all_reads(&mut self) {
         for read in self.reads.in_flight.take_all() {
             read.answer(self);
         }
+        self.fail_parked_gets();
+    }
+
+    /// Lets `get` wait for its offloaded message.
+    pub(crate) fn park(&mut self, get: ColdGet) {
+        self.reads.parked.park(&mut self.cx, get);
+    }
+
+    pub(super) fn retry_parked_gets(&mut self, now_ns: u64) {
+        self.reads.parked.run(&mut self.cx, now_ns);
+    }
+
+    pub(super) fn fail_parked_gets(&mut self) {
+        self.reads.parked.fail_all(&mut self.cx);
+    }
+
+    /// Wakes all readers that wait for offloaded messages.
+    pub(crate) fn on_cold_fetched(&mut self) {
+        self.cx.group.on_fetched(time::now());
+        self.reads.parked.wake();
+        self.cx.stream.new_messages.notify_waiters();
     }
 
     /// Releases a follower's reads whose entry is applied or that have timed out.

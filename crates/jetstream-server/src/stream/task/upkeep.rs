@@ -217,6 +217,7 @@ impl StreamTask {
             replication.driver.raft.close();
         }
         self.cx.group.stop(&mut self.cx.outbox);
+        self.fail_parked_gets();
         // Collect a finished checkpoint, which would block the next one.
         let _busy = self.cx.group.store().upkeep(time::now().wall_ns);
         let applied = self.cx.group.applied();

@@ -72,6 +72,7 @@ impl WaitingPulls {
                 bytes_limited: take(bytes)? != 0,
                 expires: Some(take(bytes)?).filter(|delay| *delay > 0).map(after),
                 no_wait: take(bytes)? != 0,
+                cold_until: None,
                 delivered: take(bytes)?,
                 heartbeat: take(bytes)?,
                 next_heartbeat: after(take(bytes)?),

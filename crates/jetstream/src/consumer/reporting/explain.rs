@@ -87,7 +87,7 @@ impl Consumer {
     /// do not rescan messages that do not match.
     pub(crate) fn next_ts_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
         let skipped = self.state.held.as_ref().and_then(|held| held.first_waiting());
-        if let Some(message) = skipped.and_then(|seq| store.load(Seq(seq)).ok()) {
+        if let Some(message) = skipped.and_then(|seq| store.meta(Seq(seq)).ok()) {
             return Some(message.ts_ns());
         }
         if self.num_pending == 0 {
@@ -95,14 +95,14 @@ impl Consumer {
                 .redeliver
                 .iter()
                 .filter(|sseq| self.state.pending.contains(**sseq));
-            return due.find_map(|sseq| store.load(Seq(*sseq)).ok().map(|message| message.ts_ns()));
+            return due.find_map(|sseq| store.meta(Seq(*sseq)).ok().map(|message| message.ts_ns()));
         }
         let listed = self.last_list.seqs.front();
-        let listed = listed.and_then(|seq| store.load(Seq(*seq)).ok());
+        let listed = listed.and_then(|seq| store.meta(Seq(*seq)).ok());
         if let Some(message) = listed {
             return Some(message.ts_ns());
         }
-        let message = store.next(&self.filters, Seq(self.scan_start()))?;
+        let message = store.next_meta(&self.filters, Seq(self.scan_start()))?;
         self.no_match_before = message.seq().0;
         Some(message.ts_ns())
     }
@@ -130,6 +130,7 @@ impl Consumer {
                 .and_then(|ordering| self.locked_keys(ordering)),
             self.busy_workers(),
             self.held_back(now),
+            self.fetching(),
             self.delayed(now),
             self.max_deliver_reached(),
             self.without_message(),
@@ -325,6 +326,25 @@ impl Consumer {
             name: "held",
             text: format!("{why} the next message for {left}"),
             advice: "wait, or change the consumer",
+        })
+    }
+
+    /// The next message or dead letter is offloaded, and has not been fetched yet.
+    fn fetching(&self) -> Option<Reason> {
+        let is_letter = || {
+            self.tracker
+                .as_ref()
+                .is_some_and(|tracker| tracker.letters.is_paused())
+        };
+        let text = match self.cold {
+            Some(wait) => format!("it waits for message {} from the stream's tier", wait.seq),
+            None if is_letter() => "a dead letter waits for its message from the stream's tier".to_owned(),
+            None => return None,
+        };
+        Some(Reason {
+            name: "tier",
+            text,
+            advice: "if this lasts, check that the server can reach the tier's bucket; it keeps trying",
         })
     }
 

@@ -7,13 +7,14 @@ use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::subjects::NAME_BYTES_MAX;
 use natterjack_ordering::Letters;
 use natterjack_ordering::loops::returns_to_consumer;
-use natterjack_store::MsgStore;
+use natterjack_store::{LoadError, Message, MsgStore};
 
 use crate::clock::Now;
 use crate::consumer::persistence::delta::Change;
 use crate::consumer::{Consumer, Consumers};
 use crate::effect::Level;
 use crate::effect::{Effects, SendResult};
+use crate::limits::COLD_RETRY_NS;
 
 /// Attempts in one turn.
 const TURN_ATTEMPTS: usize = 256;
@@ -57,14 +58,12 @@ impl Consumer {
     fn send_dead_letter(
         &mut self,
         sseq: u64,
+        loaded: Result<Message, LoadError>,
         stream: &StreamConfig,
-        store: &dyn MsgStore,
         fx: &mut dyn Effects,
     ) -> Result<(), String> {
         let seq = self.state.original(sseq);
-        let message = self
-            .load(store, sseq)
-            .map_err(|_| format!("message {seq} is damaged"))?;
+        let message = loaded.map_err(|_| format!("message {seq} is damaged"))?;
         self.block_key(seq, &message);
         let subject = self.dead_letter_subject().unwrap_or_default();
         if let Some(obstacle) = fx.dead_letter_obstacle(subject.as_bytes()) {
@@ -132,7 +131,13 @@ impl Consumers {
             }
             let sseq = due?;
             if consumer.dead_letter_subject().is_some() {
-                if let Err(error) = consumer.send_dead_letter(sseq, stream, store, fx) {
+                let Ok(loaded) = consumer.try_load(store, sseq) else {
+                    let retry_at = now.mono_ns.saturating_add(COLD_RETRY_NS);
+                    consumer.tracker.as_mut()?.letters.pause_at(sseq, retry_at);
+                    self.cold.insert(id);
+                    return None;
+                };
+                if let Err(error) = consumer.send_dead_letter(sseq, loaded, stream, fx) {
                     consumer.tracker.as_mut()?.letters.fail(sseq, now.mono_ns, &error);
                 }
             } else if consumer.state.term_of(sseq).is_some() {

@@ -34,7 +34,7 @@ impl Consumer {
             self.state.is_dead(due.seq.0)
                 || (copies
                     && store
-                        .load(due.seq)
+                        .meta(due.seq)
                         .is_ok_and(|message| self.needs(due.seq.0, message.subject())))
         };
         expired.iter().filter(is_needed).map(|due| due.seq.0).collect()

@@ -5,6 +5,7 @@ mod dead_letters;
 mod expiry;
 mod locks;
 mod order;
+mod rebuild;
 mod redrive;
 mod refilter;
 mod retries;
@@ -15,6 +16,7 @@ use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
 use natterjack_ordering::Barrier;
 use natterjack_store::MsgStore;
 
+pub(crate) use self::rebuild::Rebuild;
 use super::{Consumer, Consumers};
 use crate::clock::Now;
 use crate::consumer::Names;
@@ -41,6 +43,9 @@ impl Consumer {
             return 0;
         };
         tracker.drop_lanes();
+        if let Some(rebuild) = &mut self.rebuild {
+            rebuild.refilter = None;
+        }
         for due in [&mut tracker.resumed, &mut tracker.isolated, &mut tracker.ignored] {
             due.retain(|sseq| self.state.pending.contains(*sseq));
         }

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 
 use natterjack_jsapi::extensions::LOOK_AHEAD;
-use natterjack_ordering::Lock;
 use natterjack_ordering::{Held, Lanes, QUEUE_MAX, Verdict, read_tail};
 use natterjack_store::{LoadError, Message, MsgStore, Seq};
 
+use super::Rebuild;
 use crate::clock::Now;
 use crate::consumer::Consumer;
 use crate::consumer::persistence::delta::Change;
@@ -59,61 +59,15 @@ impl Consumer {
     pub(crate) fn prepare_lanes(&mut self, now: Now, store: &dyn MsgStore) -> Option<()> {
         self.drop_unwanted_locks();
         if !self.is_ordered() {
-            self.tracker.as_mut()?.lanes = None;
+            (self.tracker.as_mut()?.lanes, self.rebuild) = (None, None);
             return None;
         }
         (self.hold_until <= now.mono_ns).then_some(())?;
         if self.lanes().is_none() {
-            self.follow_filters(store);
-            self.build_lanes(now, store)?;
+            self.rebuild_lanes(now, store)?;
         }
         self.lanes()?.start_turn();
         self.refill_lanes(now, store)
-    }
-
-    /// Reads the keys of the pending and the skipped messages. Returns `None` while one waits for its repair.
-    fn build_lanes(&mut self, now: Now, store: &dyn MsgStore) -> Option<()> {
-        let (order, held) = (
-            self.tracker.as_ref()?.settings.order_by.clone(),
-            self.state.held.as_deref(),
-        );
-        let mut lanes = Lanes::new(order, held.into_iter().flat_map(Held::tails));
-        let (mut damaged, mut dropped) = (Vec::new(), Vec::new());
-        for pending in self.state.pending.iter() {
-            match self.load(store, pending.sseq) {
-                Ok(message) => lanes.lock(&message),
-                Err(error) => damaged.extend((error == LoadError::Lost).then_some(Seq(pending.sseq))),
-            }
-        }
-        for sseq in held.into_iter().flat_map(Held::skipped).copied() {
-            match self.load(store, sseq) {
-                Ok(m) if self.state.is_redriven(sseq) || self.filters.matches(m.subject()) => {
-                    lanes.enqueue(sseq, m.subject(), m.headers())
-                }
-                loaded => dropped.push((sseq, matches!(loaded, Err(LoadError::Lost)))),
-            }
-        }
-        damaged.extend(
-            dropped
-                .iter()
-                .filter(|(_, is_lost)| *is_lost)
-                .map(|(sseq, _)| Seq(*sseq)),
-        );
-        (!self.awaits_repair(now, store, &damaged)).then_some(())?;
-        let extras = self.state.extras();
-        extras
-            .holds
-            .values()
-            .for_each(|hold| lanes.add_lock(Lock::Hold, &hold.key, 1));
-        extras
-            .blocks
-            .iter()
-            .for_each(|(sseq, key)| lanes.add_lock(Lock::Block(*sseq), key, 1));
-        self.tracker.as_mut()?.lanes = Some(lanes);
-        for (sseq, is_lost) in dropped {
-            self.on_skipped_removed(sseq, is_lost);
-        }
-        Some(())
     }
 
     /// Gives each lane that has only a tail its next messages.
@@ -124,7 +78,7 @@ impl Consumer {
         Some(())
     }
 
-    /// Turns the first `count` messages of a tail into skipped ones. Returns `None` while one waits for its repair.
+    /// Turns the first `count` messages of a tail into skipped ones. Returns `None` while one is repaired or fetched.
     fn shorten_tail(
         &mut self,
         now: Now,
@@ -139,10 +93,17 @@ impl Consumer {
         let is_draining = self.lanes()?.is_draining;
         for sseq in part.seqs {
             if is_draining {
-                let Ok(message) = store.load(Seq(sseq)) else {
-                    continue;
-                };
-                self.lanes()?.enqueue(sseq, message.subject(), message.headers());
+                let mut rebuild = Rebuild::new(self.tracker.as_ref()?.settings.order_by.clone());
+                let mut keys = Lanes::new(rebuild.order.clone(), std::iter::empty());
+                match rebuild.read(self, &mut keys, store, sseq) {
+                    Ok(Ok((_, key))) => self.lanes()?.enqueue_key(sseq, key.as_deref()),
+                    Ok(Err(_)) => continue,
+                    Err(cold) if sseq == from => return self.wait_for(now, cold),
+                    Err(cold) => {
+                        self.change(Change::MoveTail { from, to: sseq });
+                        return self.wait_for(now, cold);
+                    }
+                }
             } else {
                 self.lanes()?.enqueue(sseq, pattern, &[]);
             }
@@ -182,7 +143,8 @@ impl Consumer {
         let number = lanes.first_redriven()?;
         let is_reached = self.scan_start() > self.state.original(number).min(store.state().last_seq.0);
         let is_stopped = self.has_most_blocks() || lanes.has_strays();
-        self.load(store, number).ok().filter(|_| is_reached || is_stopped)
+        let redriven = self.state.redriven(number).filter(|_| is_reached || is_stopped)?;
+        Some(redriven.message.clone())
     }
 
     /// Finds a deliverable message, or gets past one that is not. Returns `None` if the consumer has to wait.
@@ -203,10 +165,11 @@ impl Consumer {
             .first_ready()
             .filter(|sseq| stale.is_none_or(|(from, _)| *sseq < from))
         {
-            match store.load(Seq(sseq)) {
-                Ok(message) => return Some(ControlFlow::Break(message)),
-                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
-                Err(_) => self.on_skipped_removed(sseq, true),
+            match store.try_load(Seq(sseq)) {
+                Ok(Ok(message)) => return Some(ControlFlow::Break(message)),
+                Ok(Err(LoadError::Lost)) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
+                Ok(Err(_)) => self.on_skipped_removed(sseq, true),
+                Err(cold) => return self.wait_for(now, cold),
             }
             return Some(ControlFlow::Continue(()));
         }
@@ -249,7 +212,7 @@ impl Consumer {
         let from = self.scan_start();
         let lanes = self.tracker.as_mut()?.lanes.as_mut()?;
         let (mut found, mut passed, mut after_passed, mut end) = (None, 0_i64, 0, u64::MAX);
-        store.scan(&self.filters, Seq(from), &mut |message| {
+        let scanned = store.try_scan(&self.filters, Seq(from), &mut |message| {
             let record = message.record();
             let is_covered = lanes.has_tail(record.subject());
             if is_covered && lanes.steps > 0 {
@@ -263,10 +226,14 @@ impl Consumer {
             (found, end) = ((!is_covered).then(|| message.message()), record.seq().0);
             ControlFlow::Break(())
         });
+        let end = scanned.map_or_else(|cold| cold.seq.0, |()| end);
         (!self.awaits_repair_of(now, store, &(from..end))).then_some(())?;
         if passed > 0 {
             self.change(Change::Next { sseq: after_passed });
             self.add_waiting(passed);
+        }
+        if let Err(cold) = scanned {
+            return self.wait_for_next(now, store, cold);
         }
         if end == u64::MAX {
             self.reach_end(store);

@@ -8,7 +8,7 @@ use natterjack_jsapi::json;
 use natterjack_jsapi::subjects::NAME_BYTES_MAX;
 use natterjack_ordering::REDRIVEN_MIN;
 use natterjack_store::record::{self, NewRecord};
-use natterjack_store::{LoadError, Message, MsgStore, Seq};
+use natterjack_store::{Meta, MsgStore, Seq};
 use natterjack_subject::routable::Routable;
 
 use crate::clock::Now;
@@ -31,14 +31,6 @@ fn is_header_block(block: &[u8]) -> bool {
 }
 
 impl Consumer {
-    /// Reads a pending or skipped message.
-    pub(crate) fn load(&self, store: &dyn MsgStore, number: u64) -> Result<Message, LoadError> {
-        match self.state.redriven(number) {
-            Some(redriven) => Ok(redriven.message.clone()),
-            None => store.load(Seq(number)),
-        }
-    }
-
     /// The number of the message that `ack` is about.
     pub(crate) fn number_in(&self, ack: &AckSubject<'_>) -> u64 {
         let number = ack.stream_seq | REDRIVEN_MIN;
@@ -82,7 +74,7 @@ impl Consumer {
     }
 
     /// Whether this consumer has yet to finish `original`.
-    fn expects(&self, original: &Message) -> bool {
+    fn expects(&self, original: &Meta) -> bool {
         let seq = original.seq().0;
         let is_given_up = self.state.redelivered.contains_key(&seq) && !self.state.pending.contains(seq);
         self.needs(seq, original.subject()) && !is_given_up
@@ -126,7 +118,7 @@ impl Consumer {
         // The complement of an id records that the consumer has expected the original.
         let was_expected = extras.finished.contains(&!id);
         let original = store
-            .load(Seq(request.seq))
+            .meta(Seq(request.seq))
             .ok()
             .filter(|original| original.ts_ns() == request.time.0);
         if original.as_ref().is_some_and(|original| self.expects(original)) {
@@ -170,7 +162,8 @@ impl Consumer {
             location_len,
             bytes: &bytes,
         });
-        let message = self.load(store, number).map_err(|_| "the message is invalid")?;
+        let redriven = self.state.redriven(number).ok_or("the message is invalid")?;
+        let message = redriven.message.clone();
         self.lanes()
             .into_iter()
             .for_each(|lanes| lanes.enqueue(number, message.subject(), message.headers()));

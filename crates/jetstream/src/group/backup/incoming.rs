@@ -217,8 +217,8 @@ impl StreamGroup {
             let Some(first) = first.filter(|first| first.0 <= span.last) else {
                 continue;
             };
-            store.scan(&filters, first, &mut |passing| {
-                let seq = passing.record().seq().0;
+            store.scan_meta(&filters, first, &mut |passing| {
+                let seq = passing.seq().0;
                 if seq > span.last || left == 0 {
                     return ControlFlow::Break(());
                 }
@@ -260,13 +260,16 @@ impl StreamGroup {
     }
 
     /// The digest of the stored messages in `span`, up to the limits of one request.
+    ///
+    /// # Errors
+    /// One of them is offloaded, and is being fetched.
     #[doc(hidden)]
-    #[must_use]
-    pub fn digest_of(&self, span: &Span) -> Base64 {
+    pub fn digest_of(&self, span: &Span) -> Result<Base64, ApiError> {
         let (mut digest, mut count, mut bytes) = (Digest::default(), 0_usize, 0_usize);
-        self.stream
+        let scanned = self
+            .stream
             .store
-            .scan(&FilterSet::all(), Seq(span.first), &mut |passing| {
+            .try_scan(&FilterSet::all(), Seq(span.first), &mut |passing| {
                 let record = passing.record();
                 if record.seq().0 > span.last || count >= ENTRIES_MAX || bytes >= DIGEST_BYTES_MAX {
                     return ControlFlow::Break(());
@@ -279,6 +282,9 @@ impl StreamGroup {
                     .fold(bytes, |sum, part| sum.saturating_add(part.len()));
                 ControlFlow::Continue(())
             });
-        digest.finish()
+        match scanned {
+            Err(cold) if cold.seq.0 <= span.last => Err(errors::CLUSTER_NOT_AVAIL),
+            _ => Ok(digest.finish()),
+        }
     }
 }

@@ -131,7 +131,7 @@ proptest! {
                 Step::Checkpoint => world.checkpoint(),
                 Step::Crash => world = world.crash(strict),
             }
-            prop_assert_eq!(world.group.digest_of(&Span::new(0, u64::MAX)), Digest::of(&model));
+            prop_assert_eq!(world.group.digest_of(&Span::new(0, u64::MAX)).unwrap(), Digest::of(&model));
             prop_assert_eq!(world.group.state().last_seq, last);
             prop_assert!(world.fx.sent.is_empty());
         }

@@ -1,6 +1,8 @@
 //! Test harness that drives a `StreamGroup` over a real store on a simulated disk.
+#![allow(clippy::disallowed_methods, reason = "tests read their stores directly")]
 
 mod backlog;
+mod cold;
 mod consumers;
 mod damaged;
 mod incoming;
@@ -196,7 +198,7 @@ impl World {
             .unwrap();
         let now = Now::at(1_000 * SECOND);
         Self {
-            group: StreamGroup::new(stream(change), GoTime(now.wall_ns), messages, names),
+            group: StreamGroup::new(stream(change), GoTime(now.wall_ns), cold::wrap(messages), names),
             fx: Recorder::default(),
             now,
             log,
@@ -244,7 +246,8 @@ impl World {
         let checkpoint = stored.as_ref().map(|(at, state)| (*at, state.as_ref()));
         let mut fx = Recorder::default();
         let config = stream(change);
-        let mut group = StreamGroup::restore(config, GoTime(0), messages, names(), checkpoint, now);
+        let mut group =
+            StreamGroup::restore(config, GoTime(0), cold::wrap(messages), names(), checkpoint, now);
         for entry in log.replay() {
             group.replay(&entry, now, &mut fx);
         }
@@ -296,7 +299,7 @@ impl World {
     pub(super) fn settle(&mut self) -> Vec<(Ticket, Outcome)> {
         let mut outcomes = Vec::new();
         loop {
-            while self.group.run(self.now, &mut self.fx, 1000) {}
+            cold::run(&mut self.group, self.now, &mut self.fx);
             let Some(proposal) = self.group.take_proposal(self.now) else {
                 break;
             };

@@ -228,8 +228,20 @@ fn write_meta(folder: &Path, sums: &Checksums, content: &[u8]) -> io::Result<()>
     write_file(&folder.join("meta.inf"), content)
 }
 
+fn offloaded(seq: u64) -> io::Error {
+    io::Error::other(format!(
+        "message {seq} is offloaded to the stream's tier, which an export cannot read; back the stream up from a running server instead"
+    ))
+}
+
 /// Writes a stream. The config comes last, since nats-server ignores a stream directory without it.
 fn write(folder: &Path, stored: &StoredStream) -> io::Result<WriteSummary> {
+    // The oldest messages are offloaded first, so this fails before anything is written.
+    let first = stored.snapshot.state().first_seq;
+    let probed = stored
+        .snapshot
+        .try_scan(first, &mut |_, _| ControlFlow::Break(()));
+    probed.map_err(|cold| offloaded(cold.seq.0))?;
     fs::create_dir_all(folder.join("msgs"))?;
     fs::create_dir_all(folder.join("obs"))?;
     let written = write_messages(folder, stored)?;
@@ -306,7 +318,7 @@ fn write_messages(folder: &Path, stored: &StoredStream) -> io::Result<WriteSumma
     let (mut last, mut result) = (0, Ok(()));
     stored
         .snapshot
-        .scan(stored.snapshot.state().first_seq, &mut |seq, found| {
+        .try_scan(stored.snapshot.state().first_seq, &mut |seq, found| {
             let Ok(scanned) = found else {
                 written
                     .damage
@@ -333,7 +345,8 @@ fn write_messages(folder: &Path, stored: &StoredStream) -> io::Result<WriteSumma
                 }
             }
             ControlFlow::Continue(())
-        });
+        })
+        .map_err(|cold| offloaded(cold.seq.0))?;
     result?;
     if stored.state.last_seq > last {
         // An empty stream that starts at a later sequence has no last timestamp, which nats-server stores as 0.

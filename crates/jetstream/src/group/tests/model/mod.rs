@@ -42,6 +42,11 @@ fn schedules_agree_with_the_model() {
 }
 
 #[test]
+fn schedules_with_cold_reads_agree_with_the_model() {
+    super::cold::at_random(|| run(200));
+}
+
+#[test]
 #[ignore = "the long mode: 10,000 schedules take two minutes"]
 fn ten_thousand_schedules_agree_with_the_model() {
     run(10_000);

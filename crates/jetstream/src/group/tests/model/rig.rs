@@ -18,6 +18,7 @@ use super::reference::{Model, StoredMessages};
 use super::schedule::{SUBJECTS, Schedule};
 use crate::clock::Now;
 use crate::consumer::{CheckContext, Limits, Names, config};
+use crate::group::tests::cold;
 use crate::stream::Incoming;
 use crate::{Command, StreamGroup};
 
@@ -78,7 +79,7 @@ impl Rig {
             c.allow_rollup_hdrs = true;
         });
         let mut rig = Self {
-            group: StreamGroup::new(config.clone(), GoTime(now.wall_ns), messages, names()),
+            group: StreamGroup::new(config.clone(), GoTime(now.wall_ns), cold::wrap(messages), names()),
             fx: Recorder::default(),
             now,
             config,
@@ -163,7 +164,7 @@ impl Rig {
     /// Writes all proposals, and commits them unless commits are deferred.
     pub(super) fn settle(&mut self) {
         loop {
-            while self.group.run(self.now, &mut self.fx, 1000) {}
+            cold::run(&mut self.group, self.now, &mut self.fx);
             self.feed_models();
             let Some(proposal) = self.group.take_proposal(self.now) else {
                 break;

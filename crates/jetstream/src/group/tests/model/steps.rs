@@ -219,7 +219,14 @@ impl Rig {
         let checkpoint = stored.as_ref().map(|(at, state)| (*at, state.as_ref()));
         let mut discarded = Recorder::default();
         let (config, now) = (self.config.clone(), self.now);
-        let mut group = StreamGroup::restore(config, GoTime(0), messages, names(), checkpoint, now);
+        let mut group = StreamGroup::restore(
+            config,
+            GoTime(0),
+            crate::group::tests::cold::wrap(messages),
+            names(),
+            checkpoint,
+            now,
+        );
         for entry in self.log.replay() {
             group.replay(&entry, now, &mut discarded);
         }

@@ -345,6 +345,11 @@ fn random_schedules_keep_order_and_lose_nothing() {
 }
 
 #[test]
+fn cold_reads_keep_order_and_lose_nothing() {
+    crate::group::tests::cold::at_random(|| run(0..18));
+}
+
+#[test]
 #[ignore = "the long mode: 600 schedules take minutes"]
 fn many_ordered_schedules_agree_with_the_model() {
     run(18..600);

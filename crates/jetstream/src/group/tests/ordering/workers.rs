@@ -153,6 +153,11 @@ fn the_deliveries_of_a_closed_connection_go_to_others_if_the_consumer_asks() {
 }
 
 #[test]
+fn wider_filters_leave_no_hole_with_cold_reads() {
+    crate::group::tests::cold::at_random(|| (0..10).for_each(|_| wider_filters_leave_no_hole_in_a_key()));
+}
+
+#[test]
 fn wider_filters_leave_no_hole_in_a_key() {
     let mut world = World::new(|_| {});
     for (subject, payload) in [("s.a.x", "1"), ("s.a.y", "2"), ("s.a.x", "3"), ("s.b.x", "4")] {

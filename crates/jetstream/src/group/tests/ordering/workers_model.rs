@@ -270,6 +270,11 @@ fn workers_with_buffers_run_each_key_in_order() {
 }
 
 #[test]
+fn workers_keep_the_order_with_cold_reads() {
+    crate::group::tests::cold::at_random(|| run(0..8));
+}
+
+#[test]
 #[ignore = "the long mode: 600 schedules take minutes"]
 fn many_schedules_of_workers_keep_the_order() {
     run(24..600);

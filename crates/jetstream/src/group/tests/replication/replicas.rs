@@ -11,6 +11,7 @@ use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::{Committed, EntryBody, GroupId, Log, LogIndex, Store, StreamOptions};
 
 use crate::clock::Now;
+use crate::group::tests::cold;
 use crate::group::tests::{Recorder, SECOND, disk, names, open, stream};
 use crate::stream::Incoming;
 use crate::{Command, Outcome, StreamGroup, Ticket};
@@ -41,7 +42,7 @@ impl TestReplica {
         let (log, messages) = store
             .create_stream(GroupId(5), &StreamOptions::default())
             .unwrap();
-        let mut group = StreamGroup::new(config.clone(), GoTime(now.wall_ns), messages, names());
+        let mut group = StreamGroup::new(config.clone(), GoTime(now.wall_ns), cold::wrap(messages), names());
         group.replicate();
         group.set_server(me);
         Self {
@@ -105,7 +106,7 @@ impl ReplicaPair {
     fn report(&mut self) {
         let (me, now) = (2 - self.leader as u64, self.now);
         let follower = &mut self.replicas[1 - self.leader];
-        while follower.group.run(now, &mut follower.fx, 1000) {}
+        cold::run(&mut follower.group, now, &mut follower.fx);
         if let Some(report) = follower.group.take_report(now, &mut follower.fx) {
             self.leader().group.on_report(me, &report, now);
         }
@@ -135,7 +136,7 @@ impl ReplicaPair {
         loop {
             self.report();
             let replica = &mut self.replicas[self.leader];
-            while replica.group.run(now, &mut replica.fx, 1000) {}
+            cold::run(&mut replica.group, now, &mut replica.fx);
             let Some(proposal) = replica.group.take_proposal(now) else {
                 return;
             };
@@ -254,7 +255,7 @@ impl ReplicaPair {
         let replica = &mut self.replicas[at];
         let body = br#"{"batch":5,"no_wait":true}"#;
         replica.group.on_pull(id, now, b"in", body, &mut replica.fx);
-        while replica.group.run(now, &mut replica.fx, 1000) {}
+        cold::run(&mut replica.group, now, &mut replica.fx);
         for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
             if rng.below(3) > 0 {
                 let ack = AckSubject::parse(reply.as_bytes()).unwrap();

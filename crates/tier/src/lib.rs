@@ -1,8 +1,102 @@
-//! The rules and formats of tiered storage.
+//! The rules and formats of tiered storage. `README.md` describes the protocol.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "an internal crate")]
 
 mod bucket;
+mod deletion;
+mod head;
+mod host;
+mod keys;
+mod leader;
+mod local;
+mod manifest;
+mod names;
+mod piece;
+mod status;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{join, select};
 
 pub use bucket::{Bucket, BucketError, Condition, Listing, Version};
+pub use deletion::Remains;
+pub use head::{Content, Found, Head, SavedConsumer, SourcePosition, StreamState, list};
+pub use host::{Applied, Host, Now, Pinned, Shared, Stream, Tier};
+pub use keys::{Keys, StreamKey, WrongKey};
+pub use leader::restore::marker;
+pub use manifest::{
+    Change, Entry, Garbage, Limits, Manifest, Names, Phase, Replacement, Saved, Writer, Written,
+};
+pub use names::folder;
+pub use piece::{Builder, Piece, Table};
+
+/// Why a step has failed. It is tried again later.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    WrongKey(#[from] WrongKey),
+    #[error("the stream's head in the bucket is corrupt, or of a later version")]
+    CorruptHead,
+    #[error("the stream's head is missing from the bucket")]
+    NoHead,
+    /// The replica no longer leads, or a proposal has an unknown outcome.
+    #[error("the stream's log has not accepted an entry")]
+    Interrupted,
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Delays before a failed step is tried again; the last one repeats.
+const RETRY_DELAYS_MS: [u64; 5] = [100, 250, 500, 1000, 2000];
+/// Minimum time between two steps, so that a busy stream does not wake them for each entry.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a loop waits if only a change can give it work.
+const IDLE: Duration = Duration::from_secs(24 * 3600);
+
+/// One of a replica's two loops. Each step derives its work from the replica's state.
+trait Steps<H>: Send {
+    /// Returns how long to wait unless something changes.
+    fn step(&mut self, host: &H) -> impl Future<Output = Result<Duration, Error>> + Send;
+    fn error(progress: &mut host::Progress) -> &mut Option<String>;
+}
+
+async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
+    let mut failures = 0;
+    loop {
+        let changed = host.changed();
+        match steps.step(host).await {
+            Ok(wait) => {
+                failures = 0;
+                if S::error(&mut host.shared().0.lock()).take().is_some() {
+                    host.log_failure(None);
+                }
+                host.sleep(STEP_INTERVAL).await;
+                select(pin!(changed), pin!(host.sleep(wait))).await;
+            }
+            Err(error) => {
+                if error != Error::Interrupted
+                    && S::error(&mut host.shared().0.lock())
+                        .replace(error.to_string())
+                        .is_none()
+                {
+                    host.log_failure(Some(&error));
+                }
+                host.sleep(Duration::from_millis(RETRY_DELAYS_MS[failures])).await;
+                failures = (failures + 1).min(RETRY_DELAYS_MS.len() - 1);
+            }
+        }
+    }
+}
+
+/// Runs the tier of one replica until the future is dropped, which is safe at any point.
+pub async fn run(host: &impl Host) {
+    join(
+        repeat(host, leader::Leader::default()),
+        repeat(host, local::Local::default()),
+    )
+    .await;
+}

@@ -1,0 +1,281 @@
+//! The head: the one mutable object of a stream. It names its writer, and has the stream's state at the recovery point.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use natterjack_store::Seq;
+use prost::Message as _;
+
+use crate::bucket::{Bucket, BucketError, Version};
+use crate::keys::{Keys, Sealer, StreamKey};
+use crate::manifest::{Manifest, Writer};
+use crate::{Error, names};
+
+const MAGIC: &[u8; 8] = b"NJHEAD01";
+/// Requests at a time while a tier is listed.
+const LISTING_REQUESTS: usize = 16;
+
+/// What can be read without the key.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Head {
+    #[prost(string, tag = "1")]
+    pub account: String,
+    #[prost(string, tag = "2")]
+    pub stream: String,
+    #[prost(message, required, tag = "3")]
+    pub writer: Writer,
+    /// Random, so that no two writes have the same content, and so the same version.
+    #[prost(fixed64, tag = "4")]
+    pub nonce: u64,
+    /// A deleted stream keeps its head, which fences its last writer.
+    #[prost(bool, tag = "5")]
+    pub is_deleted: bool,
+    #[prost(uint64, tag = "6")]
+    pub saved_seq: u64,
+    #[prost(int64, tag = "7")]
+    pub saved_ns: i64,
+    /// The stream's key, wrapped by the tier's.
+    #[prost(bytes = "vec", tag = "8")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "9")]
+    salt: Vec<u8>,
+    /// A sealed [`Content`]; empty until the stream is first saved.
+    #[prost(bytes = "bytes", tag = "10")]
+    content: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Content {
+    #[prost(message, required, tag = "1")]
+    pub manifest: Manifest,
+    #[prost(message, required, tag = "2")]
+    pub state: StreamState,
+    /// The live messages, as alternating lengths of gaps and runs from sequence 0 on.
+    #[prost(uint64, repeated, tag = "3")]
+    pub(crate) live: Vec<u64>,
+}
+
+/// A stream without its messages.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct StreamState {
+    /// The configuration, as JSON.
+    #[prost(bytes = "vec", tag = "1")]
+    pub config: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    pub created_ns: i64,
+    #[prost(uint64, tag = "3")]
+    pub last_seq: u64,
+    #[prost(int64, tag = "4")]
+    pub last_ts_ns: i64,
+    #[prost(message, repeated, tag = "5")]
+    pub consumers: Vec<SavedConsumer>,
+    #[prost(message, repeated, tag = "6")]
+    pub sources: Vec<SourcePosition>,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SavedConsumer {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Its configuration and state, as in a backup.
+    #[prost(bytes = "vec", tag = "2")]
+    pub json: Vec<u8>,
+}
+
+/// The last message that the stream has copied from one of its sources.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SourcePosition {
+    #[prost(string, tag = "1")]
+    pub key: String,
+    #[prost(uint64, tag = "2")]
+    pub seq: u64,
+    #[prost(string, tag = "3")]
+    pub identity: String,
+}
+
+impl Content {
+    pub(crate) fn new(manifest: Manifest, state: StreamState, runs: &[Range<Seq>]) -> Self {
+        let ends = std::iter::once(0).chain(runs.iter().map(|run| run.end.0));
+        let lengths = |(run, before): (&Range<Seq>, u64)| [run.start.0 - before, run.end.0 - run.start.0];
+        let live = runs.iter().zip(ends).flat_map(lengths).collect();
+        Self {
+            manifest,
+            state,
+            live,
+        }
+    }
+
+    /// The ascending runs of live messages.
+    #[must_use]
+    pub fn live_runs(&self) -> Vec<Range<Seq>> {
+        let mut end = 0_u64;
+        let run = |lengths: &[u64]| {
+            let start = end.saturating_add(lengths[0]);
+            end = start.saturating_add(lengths[1]);
+            Seq(start)..Seq(end)
+        };
+        self.live.chunks_exact(2).map(run).collect()
+    }
+}
+
+impl Head {
+    pub(crate) fn new(account: &str, stream: &str) -> Self {
+        Self {
+            account: account.to_owned(),
+            stream: stream.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether a restore can begin from it.
+    #[must_use]
+    pub const fn is_restorable(&self) -> bool {
+        !self.is_deleted && !self.content.is_empty()
+    }
+
+    pub(crate) fn set_content(&mut self, content: &Content, key: Option<&StreamKey>, salt: [u64; 2]) {
+        let manifest = &content.manifest;
+        (self.saved_seq, self.saved_ns) = (manifest.saved.seq, manifest.saved.time_ns);
+        self.key.clone_from(&manifest.key);
+        self.salt = salt.map(u64::to_le_bytes).concat();
+        let mut sealed = minlz::s2::encode(&content.encode_to_vec());
+        Sealer::new(key, &self.salt).seal(0, &mut sealed, 0);
+        self.content = sealed.into();
+    }
+
+    /// Decrypts the stream's state.
+    ///
+    /// # Errors
+    /// The key is wrong, or the content is corrupt.
+    pub fn content(&self, keys: &Keys) -> Result<Content, Error> {
+        let sealer = Sealer::new(keys.unwrap(&self.key)?.as_ref(), &self.salt);
+        let packed = sealer.open(0, self.content.to_vec());
+        let plain = packed.and_then(|packed| minlz::s2::decode(&packed).ok());
+        let content = plain.and_then(|plain| Content::decode(plain.as_slice()).ok());
+        let is_ordered = |content: &Content| {
+            let pieces = &content.manifest.pieces;
+            pieces
+                .iter()
+                .all(|piece| piece.first <= piece.last && piece.last <= Seq::LIMIT.0)
+                && pieces.windows(2).all(|pair| pair[0].last < pair[1].first)
+        };
+        content.filter(is_ordered).ok_or(Error::CorruptHead)
+    }
+
+    pub(crate) fn to_object(&self) -> Bytes {
+        let mut object = [&MAGIC[..], &self.encode_to_vec()].concat();
+        Sealer::new(None, MAGIC).seal(0, &mut object, 0);
+        object.into()
+    }
+
+    /// Decodes a head's object.
+    ///
+    /// # Errors
+    /// It is corrupt, or of a later format.
+    pub fn from_object(object: &[u8]) -> Result<Self, Error> {
+        let checked = Sealer::new(None, MAGIC).open(0, object.to_vec());
+        let head = checked.and_then(|bytes| Self::decode(bytes.strip_prefix(MAGIC)?).ok());
+        head.ok_or(Error::CorruptHead)
+    }
+}
+
+/// Reads the head in `folder`, if there is one.
+pub(crate) async fn read(bucket: &impl Bucket, folder: &str) -> Result<Option<(Head, Version)>, Error> {
+    match bucket.get(&names::head(folder), None).await {
+        Ok((object, version)) => Ok(Some((Head::from_object(&object)?, version))),
+        Err(BucketError::NotFound) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A stream that [`list`] has found.
+#[derive(Debug)]
+pub struct Found {
+    pub folder: String,
+    /// Its head, without the content. An error means that it is corrupt.
+    pub head: Result<Head, Error>,
+}
+
+impl Found {
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.folder.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Reads the stream's state.
+    ///
+    /// # Errors
+    /// The bucket fails, the key is wrong, or the head is corrupt or gone.
+    pub async fn content(&self, bucket: &impl Bucket, keys: &Keys) -> Result<Content, Error> {
+        read_restorable(bucket, &self.folder).await?.content(keys)
+    }
+}
+
+pub(crate) async fn read_restorable(bucket: &impl Bucket, folder: &str) -> Result<Head, Error> {
+    let head = read(bucket, folder).await?.map(|(head, _)| head);
+    head.filter(Head::is_restorable).ok_or(Error::NoHead)
+}
+
+/// The folders in each of `parents`, or only those for `name`.
+async fn children(
+    bucket: &impl Bucket,
+    parents: Vec<String>,
+    name: Option<&str>,
+) -> Result<Vec<String>, Error> {
+    let of = |parent: String| async move {
+        let names = match name {
+            Some(name) => vec![names::escape(name)],
+            None => bucket.list(&parent).await?.folders,
+        };
+        let join = |name: String| {
+            if parent.is_empty() {
+                name
+            } else {
+                format!("{parent}/{name}")
+            }
+        };
+        Ok::<Vec<String>, Error>(names.into_iter().map(join).collect())
+    };
+    stream::iter(parents)
+        .map(of)
+        .buffered(LISTING_REQUESTS)
+        .try_concat()
+        .await
+}
+
+/// The streams that can be restored, ordered by folder. `account` and `name` narrow the search.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn list(
+    bucket: &impl Bucket,
+    account: Option<&str>,
+    name: Option<&str>,
+) -> Result<Vec<Found>, Error> {
+    let accounts = children(bucket, vec![String::new()], account).await?;
+    let mut folders = children(bucket, children(bucket, accounts, name).await?, None).await?;
+    folders.sort_unstable();
+    let find = |folder: String| async move {
+        // A file system may ignore case, and a folder may have been copied.
+        let is_wanted = |head: &Head| {
+            let parent = names::folder(&head.account, &head.stream, "");
+            head.is_restorable() && folder.starts_with(&parent)
+        };
+        let head = match read(bucket, &folder).await {
+            Ok(Some((head, _))) if is_wanted(&head) => Ok(Head {
+                content: Bytes::new(),
+                ..head
+            }),
+            Ok(_) => return Ok(None),
+            Err(Error::CorruptHead) => Err(Error::CorruptHead),
+            Err(error) => return Err(error),
+        };
+        Ok(Some(Found { folder, head }))
+    };
+    let found = stream::iter(folders).map(find).buffered(LISTING_REQUESTS);
+    found
+        .try_filter_map(|found| async { Ok(found) })
+        .try_collect()
+        .await
+}

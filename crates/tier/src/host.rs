@@ -1,0 +1,205 @@
+//! What the rules need from a stream replica and from its server. The simulation implements the same traits.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_jsapi::extensions::tier::StreamPolicy;
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_store::{Message, MsgStore, Seq, Snapshot};
+use parking_lot::Mutex;
+
+use crate::Error;
+use crate::bucket::Bucket;
+use crate::head::StreamState;
+use crate::keys::Keys;
+use crate::manifest::{Change, Entry, Manifest};
+use crate::piece::Piece;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    pub wall_ns: i64,
+    pub mono_ns: u64,
+}
+
+impl Now {
+    /// The monotonic time after `delay`.
+    pub(crate) fn after(self, delay: Duration) -> u64 {
+        self.mono_ns
+            .saturating_add(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX))
+    }
+}
+
+/// A tier of the server's configuration.
+#[derive(Debug)]
+pub struct Tier<B> {
+    pub bucket: Arc<B>,
+    pub keys: Keys,
+    pub upload_interval: Duration,
+    pub delete_delay: Duration,
+    pub is_read_only: bool,
+}
+
+/// Counts what a replica has applied, besides the entries of its tier.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Applied {
+    pub entries: u64,
+    /// Bytes of messages.
+    pub bytes: u64,
+}
+
+/// A stream at one log index.
+#[derive(Debug)]
+pub struct Pinned {
+    pub messages: Snapshot,
+    pub state: StreamState,
+    pub manifest: Arc<Manifest>,
+    pub applied: Applied,
+    pub time_ns: i64,
+    /// The id of its last message.
+    pub last_id: Vec<u8>,
+    pub compresses: bool,
+    /// Whether other replicas may repair a damaged message.
+    pub has_peers: bool,
+}
+
+/// A replica's state machine.
+pub trait Stream {
+    fn store(&mut self) -> &mut dyn MsgStore;
+    fn config(&self) -> &StreamConfig;
+    fn manifest(&self) -> Option<&Arc<Manifest>>;
+    fn applied(&self) -> Applied;
+    fn leads(&self) -> bool;
+    /// Whether the server's and the account's limits allow `bytes` more on disk.
+    fn has_room(&self, bytes: u64) -> bool;
+    /// Pins the stream, if it has a manifest and this replica leads.
+    fn pin(&mut self, now: Now) -> Option<Pinned>;
+    /// Proposes the removal of messages.
+    fn remove(&mut self, runs: &[Range<Seq>]);
+    /// The last sequence, if this replica leads and has nothing in flight.
+    fn settled_seq(&self) -> Option<Seq>;
+    /// Proposes leading ones of the restored `messages`, which follow sequence `after`. Returns their number, which is 0
+    /// while the log is busy.
+    ///
+    /// # Errors
+    /// An earlier message was not stored, or there is no room.
+    fn append(&mut self, after: Seq, messages: &[Message]) -> Result<usize, Error>;
+    /// Proposes what the stream lacks of `state`, after its messages. Returns whether it has everything.
+    ///
+    /// # Errors
+    /// The state is invalid.
+    fn complete(&mut self, state: &StreamState, now: Now) -> Result<bool, Error>;
+}
+
+/// The server of one replica.
+pub trait Host: Send + Sync {
+    type Bucket: Bucket;
+
+    fn account(&self) -> &str;
+    fn shared(&self) -> &Shared;
+    fn now(&self) -> Now;
+    /// Good enough for keys.
+    fn random(&self) -> u64;
+    /// The policies that may apply to this account.
+    fn policies(&self) -> Vec<StreamPolicy>;
+    /// Looks up a tier.
+    ///
+    /// # Errors
+    /// This server lacks it, or the account may not use it.
+    fn tier(&self, name: &str) -> Result<Tier<Self::Bucket>, Error>;
+    /// Checks that every member of the cluster can apply the entries of a tier.
+    ///
+    /// # Errors
+    /// One runs an earlier version.
+    fn check_members(&self) -> Result<(), Error>;
+    /// Checks that the tier's bucket has conditional writes.
+    fn check_bucket(&self, tier: &str) -> impl Future<Output = Result<(), Error>> + Send;
+    /// Checks that the account may store `bytes` more in the tier.
+    fn check_quota(&self, tier: &str, bytes: u64) -> impl Future<Output = Result<(), Error>> + Send;
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
+    /// Resolves once something that the rules look at has changed since this call, even if it is polled later.
+    fn changed(&self) -> impl Future<Output = ()> + Send;
+    /// Waits for a turn to hold a piece in memory, until the result is dropped. Each tier has a queue, so that one outage
+    /// delays no other tier. Restores, whose turns are long, share the queue `None`.
+    fn turn(&self, tier: Option<&str>) -> impl Future<Output = impl Send> + Send;
+    /// Runs `work`, which takes long, without delaying other tasks.
+    fn compute<T>(&self, work: impl FnOnce() -> T) -> T;
+
+    /// Runs `work` on the replica. Returns `None` if that is stopped, or is installing a snapshot.
+    fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut dyn Stream, Now) -> T + Send + 'static,
+    ) -> impl Future<Output = Option<T>> + Send;
+    /// Proposes an entry. Returns `true` once it is applied and not void, and `false` if that is not known to happen.
+    fn commit(&self, entry: Entry) -> impl Future<Output = bool> + Send;
+    /// Whether [`Shared::is_local`] holds on all other replicas.
+    fn are_peers_local(&self) -> impl Future<Output = bool> + Send;
+    /// Durably records what to delete if the stream is deleted, before the manifest's last writer begins.
+    fn record_writer(&self, manifest: &Arc<Manifest>) -> impl Future<Output = Result<(), Error>> + Send;
+    /// Keeps the verified table of a piece for cold reads.
+    fn keep_table(&self, piece: &Piece, table: Bytes);
+    /// Takes the names of pieces that cold reads have found missing or corrupt.
+    fn take_suspects(&self) -> Vec<String>;
+    /// Logs that steps have begun to fail, or with `None` that they work again.
+    fn log_failure(&self, _error: Option<&Error>) {}
+}
+
+/// Commits `change` as the writer with this `token`, or with 0 as none, and returns the new manifest.
+pub(crate) async fn commit(host: &impl Host, token: u64, change: Change) -> Result<Arc<Manifest>, Error> {
+    let change = Some(change);
+    if !host.commit(Entry { token, change }).await {
+        return Err(Error::Interrupted);
+    }
+    // This replica may have become a follower since, and applied the entries of another writer.
+    let is_own = |manifest: &Arc<Manifest>| {
+        token == 0 || manifest.writers.last().is_some_and(|last| last.token == token)
+    };
+    let manifest = host.with(|stream, _| stream.manifest().cloned()).await;
+    manifest.flatten().filter(is_own).ok_or(Error::Interrupted)
+}
+
+/// What a replica's loops tell each other and the server.
+#[derive(Debug, Default)]
+pub struct Shared(pub(crate) Mutex<Progress>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    pub(crate) saving_error: Option<String>,
+    pub(crate) local_error: Option<String>,
+    /// When the oldest unsaved change was noticed, monotonic.
+    pub(crate) unsaved_since: Option<u64>,
+    /// Number of messages that are neither in the bucket nor on this disk.
+    pub(crate) lost: u64,
+    /// Requests to drop them so far, and how many of those are handled.
+    pub(crate) drops: (u64, u64),
+    /// Names of pieces that may be missing or corrupt.
+    pub(crate) suspects: BTreeSet<String>,
+    /// The latest uploads, by their random numbers, with their monotonic times.
+    pub(crate) uploads: VecDeque<(u64, u64)>,
+    pub(crate) is_local: bool,
+}
+
+impl Shared {
+    /// Whether the stream is leaving its tier, and this replica has all messages durably on its disk.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.0.lock().is_local
+    }
+
+    /// Asks the leader to give up what is lost. The caller must wake it, and may poll [`Self::has_dropped`].
+    #[must_use]
+    pub fn drop_lost(&self) -> u64 {
+        let drops = &mut self.0.lock().drops;
+        drops.0 += 1;
+        drops.0
+    }
+
+    /// Whether the request that returned `request` is handled.
+    #[must_use]
+    pub fn has_dropped(&self, request: u64) -> bool {
+        self.0.lock().drops.1 >= request
+    }
+}

@@ -1,0 +1,244 @@
+//! What a stream's leader does: it follows the stream's settings, and decides when to save, collect garbage and sweep.
+
+mod losses;
+mod plan;
+pub(crate) mod restore;
+mod round;
+mod session;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_jsapi::extensions::incoming::is_incoming;
+use natterjack_jsapi::extensions::tier::{RESTORING, TierSettings};
+
+use self::losses::Losses;
+use self::session::Session;
+use crate::deletion::Remains;
+use crate::host::{Applied, Host, Progress, Stream, Tier, commit};
+use crate::manifest::{Change, Entry, Limits, Manifest, Phase};
+use crate::{Error, IDLE, Steps, names};
+
+/// Unsaved bytes that start a round before `upload_interval` has passed.
+const ROUND_BYTES: u64 = 16 << 20;
+/// A stream that offloads is saved at once if its limits leave less room than this.
+const ROOM_BYTES_MIN: u64 = 8 << 20;
+/// Interval of the checks whether all replicas have downloaded their messages.
+const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct Leader {
+    session: Option<Session>,
+    losses: Losses,
+}
+
+/// The leader's stream at the start of a step.
+struct View {
+    name: String,
+    manifest: Option<Arc<Manifest>>,
+    wanted: TierSettings,
+    /// The marker of a stream that is being restored.
+    restoring: Option<String>,
+    is_incoming: bool,
+    applied: Applied,
+    is_short_of_room: bool,
+}
+
+async fn view(host: &impl Host) -> Result<Option<View>, Error> {
+    let (account, policies) = (host.account().to_owned(), host.policies());
+    let view = move |stream: &mut dyn Stream, _| {
+        let (config, manifest) = (stream.config(), stream.manifest().cloned());
+        let current = manifest.as_ref().map(|manifest| manifest.settings());
+        stream.leads().then(|| View {
+            name: config.name.clone(),
+            wanted: TierSettings::effective(config, &account, &policies, &current.unwrap_or_default()),
+            restoring: config
+                .metadata
+                .get(RESTORING)
+                .filter(|_| is_incoming(config))
+                .cloned(),
+            is_incoming: is_incoming(config),
+            applied: stream.applied(),
+            is_short_of_room: !stream.has_room(ROOM_BYTES_MIN),
+            manifest,
+        })
+    };
+    host.with(view).await.ok_or(Error::Interrupted)
+}
+
+/// The change that brings the manifest closer to the stream's settings, if any.
+fn adjustment(host: &impl Host, view: &View) -> Result<Option<Change>, Error> {
+    let limits = Limits::from(&view.wanted);
+    let Some(manifest) = &view.manifest else {
+        let Some(tier) = view.wanted.tier.clone() else {
+            return Ok(None);
+        };
+        host.check_members()?;
+        host.tier(&tier)?;
+        let id = format!("{:016x}", host.random());
+        let folder = names::folder(host.account(), &view.name, &id);
+        return Ok(Some(Change::Begin(Box::new(Manifest {
+            tier,
+            folder,
+            limits,
+            ..Manifest::default()
+        }))));
+    };
+    let stays = view.wanted.tier.as_ref() == Some(&manifest.tier);
+    Ok(match manifest.phase() {
+        Phase::Saving if !stays => Some(Change::Phase(Phase::Leaving.into())),
+        Phase::Saving | Phase::Leaving if stays && manifest.limits != limits => Some(Change::Limits(limits)),
+        Phase::Leaving if stays => Some(Change::Phase(Phase::Saving.into())),
+        // An update has opened the stream before its restore ended. Saving it would replace the complete copy.
+        Phase::Restoring if manifest.fenced.is_empty() => {
+            Some(Change::Fenced("the stream's restore was interrupted".into()))
+        }
+        Phase::Restoring => Some(Change::Phase(Phase::Saving.into())),
+        _ => None,
+    })
+}
+
+/// Deletes the objects of a retired manifest, unless the operator `gives_up` on them, and then the manifest.
+async fn retire(host: &impl Host, manifest: &Manifest, gives_up: bool) -> Result<Duration, Error> {
+    if let Some(remains) = Remains::of(manifest).filter(|_| !gives_up) {
+        let tier = host.tier(&manifest.tier)?;
+        if !tier.is_read_only && remains.mark(&*tier.bucket).await? {
+            remains.delete(&*tier.bucket).await?;
+        }
+    }
+    let change = Some(Change::End(true));
+    host.commit(Entry { token: 0, change })
+        .await
+        .then_some(Duration::ZERO)
+        .ok_or(Error::Interrupted)
+}
+
+impl Leader {
+    /// `gives_up` is set for the step after a request to drop what is lost.
+    async fn lead(&mut self, host: &impl Host, view: &View, gives_up: bool) -> Result<Duration, Error> {
+        let phase = view.manifest.as_ref().map(|manifest| manifest.phase());
+        if view.is_incoming {
+            return match &view.restoring {
+                Some(marker) if phase.is_none_or(|phase| phase == Phase::Restoring) => {
+                    restore::run(host, &view.name, marker, gives_up)
+                        .await
+                        .map(|()| Duration::ZERO)
+                }
+                _ => Ok(IDLE),
+            };
+        }
+        if let Some(change) = adjustment(host, view)? {
+            return commit(host, 0, change).await.map(|_| Duration::ZERO);
+        }
+        let Some(manifest) = &view.manifest else {
+            return Ok(IDLE);
+        };
+        let is_leaving = manifest.phase() == Phase::Leaving;
+        if manifest.phase() == Phase::Retired {
+            *self = Self::default();
+            return retire(host, manifest, gives_up).await;
+        } else if is_leaving && host.shared().is_local() && host.are_peers_local().await {
+            return commit(host, 0, Change::Phase(Phase::Retired.into()))
+                .await
+                .map(|_| Duration::ZERO);
+        }
+        let tier = host.tier(&manifest.tier)?;
+        let may_write = manifest.fenced.is_empty() && !tier.is_read_only;
+        let saved = self.session.as_ref().and_then(|session| session.saved);
+        {
+            let since = &mut host.shared().0.lock().unsaved_since;
+            *since = (saved != Some(view.applied) && !tier.is_read_only)
+                .then(|| since.unwrap_or_else(|| host.now().mono_ns));
+        }
+        let recheck = self.losses.check(host, &tier, manifest, gives_up).await?;
+        let saving = if may_write {
+            self.save(host, &tier, view, manifest).await
+        } else {
+            Ok(IDLE)
+        };
+        // Lost messages are the more specific cause of a failure.
+        let wait = saving.and_then(|wait| self.losses.error().map_or(Ok(wait), Err));
+        let wait = wait.map_err(|error| {
+            self.losses
+                .error()
+                .filter(|_| error == Error::NoHead)
+                .unwrap_or(error)
+        })?;
+        Ok(wait
+            .min(recheck)
+            .min(if is_leaving { LEAVING_POLL_INTERVAL } else { IDLE }))
+    }
+
+    async fn save<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        view: &View,
+        manifest: &Arc<Manifest>,
+    ) -> Result<Duration, Error> {
+        let Some(session) = self
+            .session
+            .as_mut()
+            .filter(|session| session.is_current(manifest))
+        else {
+            self.session = Some(Session::begin(host, tier, &view.name, manifest).await?.0);
+            return Ok(Duration::ZERO);
+        };
+        if let Some(key) = tier.keys.rewrap(&manifest.key, || host.random())? {
+            session.saved = None;
+            return session
+                .commit(host, Change::Key(key))
+                .await
+                .map(|_| Duration::ZERO);
+        }
+        session.take_head(host, tier, manifest).await?;
+        let now = host.now();
+        let since = host.shared().0.lock().unsaved_since;
+        let due_ns = since.map_or(u64::MAX, |mono_ns| {
+            crate::Now { mono_ns, ..now }.after(tier.upload_interval)
+        });
+        let unsaved = session
+            .saved
+            .map_or(u64::MAX, |saved| view.applied.bytes.saturating_sub(saved.bytes));
+        let needs_room = view.is_short_of_room && manifest.offloads() && unsaved > 0;
+        let has_news =
+            self.losses.has_repairs() || manifest.garbage.iter().any(|garbage| garbage.unlisted_ns == 0);
+        if due_ns <= now.mono_ns || unsaved >= ROUND_BYTES || needs_room || has_news {
+            round::run(host, tier, session, &self.losses).await?;
+            return Ok(Duration::ZERO);
+        }
+        let tidy = session.tidy(host, tier, manifest).await?;
+        Ok(tidy.min(Duration::from_nanos(due_ns - now.mono_ns)))
+    }
+}
+
+impl<H: Host> Steps<H> for Leader {
+    async fn step(&mut self, host: &H) -> Result<Duration, Error> {
+        let (requests, handled) = host.shared().0.lock().drops;
+        let view = view(host).await?;
+        if view.as_ref().is_none_or(|view| view.manifest.is_none()) {
+            *self = Self::default();
+            let mut progress = host.shared().0.lock();
+            (progress.unsaved_since, progress.lost) = (None, 0);
+            progress.suspects.clear();
+        }
+        let outcome = match view {
+            Some(view) => self.lead(host, &view, requests > handled).await,
+            None => Ok(IDLE),
+        };
+        if outcome == Err(Error::Interrupted) {
+            // The outcome of a proposal is unknown. A new writer makes it void, or follows it.
+            self.session = None;
+        }
+        let mut progress = host.shared().0.lock();
+        progress.drops.1 = requests;
+        if requests > handled {
+            progress.saving_error = None;
+        }
+        outcome
+    }
+
+    fn error(progress: &mut Progress) -> &mut Option<String> {
+        &mut progress.saving_error
+    }
+}

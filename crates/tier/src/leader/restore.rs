@@ -1,0 +1,212 @@
+//! Fills an incoming stream from its head and its pieces. Everything goes through the stream's log, so a new leader
+//! continues after the last message.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use natterjack_store::{Message, Seq};
+
+use super::plan::count_within;
+use super::session::Session;
+use crate::bucket::{Bucket as _, BucketError};
+use crate::head::{self, Content, StreamState};
+use crate::host::{Host, Tier, commit};
+use crate::manifest::{Change, Limits, Manifest, Phase};
+use crate::piece::Piece;
+use crate::{Error, names};
+
+/// Listings, and whole pieces, that are fetched at a time.
+const REQUESTS: (usize, usize) = (16, 2);
+/// Interval of the checks whether the log has caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const READ_ONLY: &str = "the stream was restored from a read-only tier";
+
+/// The value of the metadata key `RESTORING` for the stream with this `id`.
+#[must_use]
+pub fn marker(tier: &str, id: &str) -> String {
+    format!("{id}@{tier}")
+}
+
+/// With `gives_up`, leaves out the messages that the bucket has lost.
+pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: bool) -> Result<(), Error> {
+    let (id, tier_name) = marker.split_once('@').ok_or(Error::NoHead)?;
+    let (tier, folder) = (host.tier(tier_name)?, names::folder(host.account(), name, id));
+    host.check_members()?;
+    let (after, manifest, is_empty) = settled(host).await?;
+    let head = head::read_restorable(&*tier.bucket, &folder).await?;
+    let mut content = host.compute(|| head.content(&tier.keys))?;
+    let mut manifest = match manifest {
+        Some(manifest) if !is_empty && !tier.is_read_only => manifest,
+        // The old cluster may still be saving, so the head is read again until it is taken over.
+        _ => {
+            commit(
+                host,
+                0,
+                Change::Begin(Box::new(adopted(&content, &head, tier_name, &folder, &tier))),
+            )
+            .await?
+        }
+    };
+    if !tier.is_read_only {
+        if !manifest.fenced.is_empty() {
+            return Err(Error::Other(manifest.fenced.clone()));
+        }
+        let mut session;
+        (session, manifest) = Session::begin(host, &tier, name, &manifest).await?;
+        session.take_head(host, &tier, &manifest).await?;
+        // A head with the same pieces may have later consumers.
+        let head = head::read_restorable(&*tier.bucket, &folder).await?;
+        if head.writer.token != session.writer.token {
+            return Err(Error::Interrupted);
+        }
+        content = host.compute(|| head.content(&tier.keys))?;
+    }
+    let last = fill(host, &tier, &manifest, &content.live_runs(), after, gives_up).await?;
+    // If the log has refused the last messages, completing the stream would skip them.
+    if settled(host).await?.0 != last {
+        return Err(Error::Interrupted);
+    }
+    complete(host, content.state).await
+}
+
+/// Waits until nothing is in flight. Returns the last sequence, the manifest, and whether the stream has no message.
+async fn settled(host: &impl Host) -> Result<(Seq, Option<Arc<Manifest>>, bool), Error> {
+    loop {
+        let view = host.with(|stream, _| {
+            let is_empty = stream.store().state().msgs == 0;
+            stream
+                .leads()
+                .then(|| Some((stream.settled_seq()?, stream.manifest().cloned(), is_empty)))
+        });
+        match view.await.flatten().ok_or(Error::Interrupted)? {
+            Some(view) => return Ok(view),
+            None => host.sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The manifest of a stream that is restored from `head`.
+fn adopted<B>(
+    content: &Content,
+    head: &head::Head,
+    tier_name: &str,
+    folder: &str,
+    tier: &Tier<B>,
+) -> Manifest {
+    let mut manifest = content.manifest.clone();
+    if !manifest.offloads() {
+        manifest.limits = Limits::default();
+    }
+    manifest.set_phase(Phase::Restoring);
+    (manifest.tier, manifest.folder) = (tier_name.to_owned(), folder.to_owned());
+    manifest.writers = vec![head.writer];
+    manifest.fenced = if tier.is_read_only { READ_ONLY } else { "" }.to_owned();
+    manifest
+}
+
+/// The stubs or the messages of a piece, and whether those are all.
+fn decode(
+    piece: &Piece,
+    manifest: &Manifest,
+    key: Option<&crate::StreamKey>,
+    bytes: &[u8],
+) -> (Vec<Message>, bool) {
+    let messages = if manifest.offloads() {
+        piece.decode_listing(key, bytes).unwrap_or_default()
+    } else {
+        piece.decode(key, bytes)
+    };
+    let is_complete = messages.len() == piece.messages as usize;
+    (messages, is_complete)
+}
+
+/// Appends the `live` messages after `after`: as stubs if the stream has a local limit. Returns the last sequence.
+async fn fill<H: Host>(
+    host: &H,
+    tier: &Tier<H::Bucket>,
+    manifest: &Manifest,
+    live: &[Range<Seq>],
+    mut after: Seq,
+    gives_up: bool,
+) -> Result<Seq, Error> {
+    let key = tier.keys.unwrap(&manifest.key)?;
+    let mut pieces = manifest.pieces.clone();
+    pieces.retain(|piece| piece.last > after.0 && count_within(live, &piece.seqs()) > 0);
+    let fetch = |piece: Piece| async move {
+        let range = manifest.offloads().then(|| piece.listing_range());
+        match tier.bucket.get(&manifest.object(&piece), range).await {
+            Err(BucketError::NotFound) => Ok((piece, Bytes::new())),
+            found => found.map(|(bytes, _)| (piece, bytes)),
+        }
+    };
+    let _turn = host.turn(None).await;
+    let requests = if manifest.offloads() {
+        REQUESTS.0
+    } else {
+        REQUESTS.1
+    };
+    let mut fetched = stream::iter(pieces).map(fetch).buffered(requests);
+    while let Some(found) = fetched.next().await {
+        let (piece, bytes) = found?;
+        let (mut messages, is_complete) = host.compute(|| decode(&piece, manifest, key.as_ref(), &bytes));
+        if !is_complete && !gives_up {
+            host.shared().0.lock().lost =
+                count_within(live, &piece.seqs()).saturating_sub(messages.len() as u64);
+            let text = format!(
+                "the object {} is missing or corrupt. Bring it back, or drop the lost messages",
+                piece.name()
+            );
+            return Err(Error::Other(text));
+        }
+        {
+            let mut progress = host.shared().0.lock();
+            (progress.saving_error, progress.lost) = (None, 0);
+        }
+        messages.retain(|message| {
+            message.seq() > after && count_within(live, &(message.seq()..message.seq().next())) > 0
+        });
+        after = append(host, after, messages).await?;
+    }
+    Ok(after)
+}
+
+/// Appends `messages`, and returns the last sequence.
+async fn append(host: &impl Host, mut after: Seq, messages: Vec<Message>) -> Result<Seq, Error> {
+    let (messages, mut done) = (Arc::new(messages), 0);
+    while done < messages.len() {
+        let all = Arc::clone(&messages);
+        let taken = host
+            .with(move |stream, _| stream.append(after, &all[done..]))
+            .await;
+        match taken.ok_or(Error::Interrupted)?? {
+            0 => host.sleep(POLL_INTERVAL).await,
+            taken => {
+                done += taken;
+                after = messages[done - 1].seq();
+            }
+        }
+    }
+    Ok(after)
+}
+
+async fn complete(host: &impl Host, state: StreamState) -> Result<(), Error> {
+    let sources = StreamState {
+        sources: state.sources.clone(),
+        ..StreamState::default()
+    };
+    let state = Arc::new(state);
+    loop {
+        let state = Arc::clone(&state);
+        if host
+            .with(move |stream, now| stream.complete(&state, now))
+            .await
+            .ok_or(Error::Interrupted)??
+        {
+            return commit(host, 0, Change::Restored(sources)).await.map(drop);
+        }
+        host.sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,259 @@
+//! A round of saving: pin the stream, upload pieces and commit each, replace the head, and commit that.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use natterjack_store::{Message, Seq, seeded};
+
+use super::losses::Losses;
+use super::plan::{count_within, plan};
+use super::session::Session;
+use crate::Error;
+use crate::bucket::{Bucket as _, Condition};
+use crate::deletion::delete_all;
+use crate::head::{Content, Head};
+use crate::host::{Host, Pinned, Tier};
+use crate::keys::StreamKey;
+use crate::local::{download, suspect};
+use crate::manifest::{Change, Manifest, Replacement, Saved, Written};
+use crate::piece::{Builder, Piece};
+
+/// Number of uploads that are remembered as proof of access.
+const UPLOADS_KEPT: usize = 32;
+
+struct Round<'a, H: Host> {
+    host: &'a H,
+    tier: &'a Tier<H::Bucket>,
+    session: &'a mut Session,
+    pinned: Pinned,
+    key: Option<StreamKey>,
+    /// As of the last commit.
+    manifest: Arc<Manifest>,
+}
+
+/// A message whose body is not on this disk.
+#[derive(Clone, Copy)]
+enum Absent {
+    Stub(Seq),
+    Damaged(Seq),
+}
+
+pub(super) async fn run<H: Host>(
+    host: &H,
+    tier: &Tier<H::Bucket>,
+    session: &mut Session,
+    losses: &Losses,
+) -> Result<(), Error> {
+    let started_ns = host.now().mono_ns;
+    let pinned = host.with(|stream, now| stream.pin(now)).await.flatten();
+    let pinned = pinned
+        .filter(|pinned| session.is_current(&pinned.manifest))
+        .ok_or(Error::Interrupted)?;
+    let (manifest, applied) = (Arc::clone(&pinned.manifest), pinned.applied);
+    let mut round = Round {
+        key: tier.keys.unwrap(&manifest.key)?,
+        manifest: Arc::clone(&manifest),
+        host,
+        tier,
+        session,
+        pinned,
+    };
+    while round.manifest.uploaded_seq < round.pinned.state.last_seq {
+        round.add(losses).await?;
+    }
+    let live = host.compute(|| {
+        round
+            .pinned
+            .messages
+            .live_runs(Seq(1)..Seq(round.pinned.state.last_seq).next())
+    });
+    let (ranges, has_more) = plan(&manifest.pieces, &live, round.key.is_some(), |piece| {
+        losses.is_broken(piece)
+    });
+    for range in ranges {
+        let old = &manifest.pieces[range];
+        if !old
+            .iter()
+            .any(|piece| losses.blocks(piece) && count_within(&live, &piece.seqs()) > 0)
+        {
+            round.replace(old, &live).await?;
+        }
+    }
+    round.write_head(&live).await?;
+    session.saved = (!has_more).then_some(applied);
+    let is_current = host.with(move |stream, _| stream.applied() == applied).await == Some(true);
+    host.shared().0.lock().unsaved_since = (!is_current).then_some(started_ns);
+    Ok(())
+}
+
+impl<H: Host> Round<'_, H> {
+    /// Encodes the messages of `seqs`, with `copies` for those that this disk lacks. With `splits`, stops at a full piece.
+    /// Returns the last sequence that is covered.
+    fn encode(
+        &self,
+        seqs: &Range<Seq>,
+        copies: Option<&[Message]>,
+        splits: bool,
+    ) -> Result<(Builder, Seq), Absent> {
+        let (number, random) = (self.session.writer.number, self.host.random());
+        let mut builder = Builder::new(number, random, self.key.as_ref(), self.pinned.compresses);
+        let mut outcome = Ok(seqs.end.previous());
+        let mut each = |seq: Seq, message: Option<Message>| {
+            if seq >= seqs.end || splits && builder.is_full() {
+                outcome = Ok(seq.min(seqs.end).previous());
+                return ControlFlow::Break(());
+            }
+            let copy = || copies.and_then(|all| all.get(all.binary_search_by_key(&seq, Message::seq).ok()?));
+            match message
+                .as_ref()
+                .filter(|message| !message.is_stub())
+                .or_else(copy)
+            {
+                Some(message) => builder.push(message),
+                None if message.is_some() => outcome = Err(Absent::Stub(seq)),
+                None if copies.is_none() => outcome = Err(Absent::Damaged(seq)),
+                None => {}
+            }
+            if outcome.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        let messages = &self.pinned.messages;
+        self.host.compute(|| {
+            messages.scan(seqs.start, &mut |seq, found| {
+                each(seq, found.ok().map(|found| found.message()))
+            })
+        });
+        outcome.map(|last| (builder, last))
+    }
+
+    /// Uploads the next piece of new messages.
+    async fn add(&mut self, losses: &Losses) -> Result<(), Error> {
+        let (host, name) = (self.host, self.manifest.tier.clone());
+        let seqs = Seq(self.manifest.uploaded_seq).next()..Seq(self.pinned.state.last_seq).next();
+        losses.check_unsaved(host, &seqs, self.pinned.has_peers).await?;
+        host.check_quota(&name, 0).await?;
+        let _turn = host.turn(Some(&name)).await;
+        // Without peers, nothing can repair a damaged message that was never saved.
+        match self.encode(&seqs, (!self.pinned.has_peers).then_some(&[]), true) {
+            Ok((builder, last)) => self.upload(seqs.start..last.next(), builder, true).await,
+            Err(Absent::Stub(seq) | Absent::Damaged(seq)) => {
+                // Reading it from the stream starts its repair.
+                host.with(move |stream, _| drop(stream.store().meta(seq))).await;
+                Err(Error::Other(format!(
+                    "message {seq} is damaged, and cannot be saved"
+                )))
+            }
+        }
+    }
+
+    /// Replaces the adjoining pieces `old` by one with their live messages, if there are any.
+    async fn replace(&mut self, old: &[Piece], live: &[Range<Seq>]) -> Result<(), Error> {
+        let (host, name) = (self.host, self.manifest.tier.clone());
+        let (Some(first), Some(last)) = (old.first(), old.last()) else {
+            return Ok(());
+        };
+        let (seqs, _turn) = (first.seqs().start..last.seqs().end, host.turn(Some(&name)).await);
+        let mut encoded = self.encode(&seqs, None, false);
+        if encoded.is_err() {
+            let mut copies = Vec::new();
+            for piece in old.iter().filter(|piece| count_within(live, &piece.seqs()) > 0) {
+                copies.extend(download(host, self.tier, &self.manifest, piece).await?);
+            }
+            encoded = self.encode(&seqs, Some(&copies), false);
+        }
+        match encoded {
+            Ok((builder, _)) => self.upload(seqs, builder, false).await,
+            // The round goes on without this change, and the next step reports the loss.
+            Err(Absent::Stub(seq) | Absent::Damaged(seq)) => {
+                let _reported = self.manifest.piece_of(seq).map(|piece| suspect(host, piece));
+                Ok(())
+            }
+        }
+    }
+
+    async fn upload(&mut self, seqs: Range<Seq>, builder: Builder, is_new: bool) -> Result<(), Error> {
+        let (host, built) = (self.host, self.host.compute(|| builder.finish()));
+        let mut table = None;
+        if let Some((piece, object)) = &built {
+            if is_new {
+                host.check_quota(&self.manifest.tier, piece.bytes.into()).await?;
+            }
+            let put = self
+                .tier
+                .bucket
+                .put(&self.manifest.object(piece), object.clone(), Condition::Always)
+                .await;
+            if put.is_err() {
+                // The object may exist all the same.
+                let sweep_at_ns = &mut self.session.sweep_at_ns;
+                *sweep_at_ns = host.now().after(self.tier.delete_delay).min(*sweep_at_ns);
+            }
+            put?;
+            table = Some((
+                *piece,
+                bytes::Bytes::copy_from_slice(&object[piece.table_at as usize..]),
+            ));
+        }
+        let replacement = Replacement {
+            first: seqs.start.0,
+            last: seqs.end.previous().0,
+            pieces: built.into_iter().map(|(piece, _)| piece).collect(),
+            as_of: self.pinned.manifest.revision,
+        };
+        self.manifest = self.session.commit(host, Change::Pieces(replacement)).await?;
+        if let Some((piece, table)) = table {
+            host.keep_table(&piece, table);
+            let uploads = &mut host.shared().0.lock().uploads;
+            uploads.truncate(UPLOADS_KEPT);
+            uploads.push_front((piece.random, host.now().mono_ns));
+        }
+        Ok(())
+    }
+
+    async fn write_head(mut self, live: &[Range<Seq>]) -> Result<(), Error> {
+        let (host, revision) = (self.host, self.manifest.revision);
+        if seeded::has("tier-deleted-early") {
+            let names: Vec<String> = self
+                .manifest
+                .garbage
+                .iter()
+                .map(|garbage| garbage.name.clone())
+                .collect();
+            delete_all(&*self.tier.bucket, &self.manifest.folder, &names).await?;
+        }
+        let saved = Saved {
+            seq: self.pinned.state.last_seq,
+            time_ns: self.pinned.time_ns.max(1),
+            last_id: std::mem::take(&mut self.pinned.last_id),
+        };
+        let manifest = Manifest {
+            saved: saved.clone(),
+            writers: Vec::new(),
+            ..Manifest::clone(&self.manifest)
+        };
+        let content = Content::new(manifest, std::mem::take(&mut self.pinned.state), live);
+        // Its files can go while the head is written.
+        drop(self.pinned);
+        let mut head = Head::new(host.account(), &self.session.name);
+        head.writer.revision = revision;
+        host.compute(|| head.set_content(&content, self.key.as_ref(), [host.random(), host.random()]));
+        self.session
+            .replace_head(host, self.tier, &self.manifest, head)
+            .await?;
+        let at_ns = host.now().wall_ns;
+        self.session
+            .commit(
+                host,
+                Change::Saved(Written {
+                    saved,
+                    revision,
+                    at_ns,
+                }),
+            )
+            .await
+            .map(drop)
+    }
+}

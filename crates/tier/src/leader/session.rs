@@ -1,0 +1,246 @@
+//! One writer: it takes over the head, replaces it, and deletes garbage.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_store::seeded;
+
+use crate::bucket::{Bucket as _, Condition, Version};
+use crate::deletion::{delete_all, is_known};
+use crate::head::{self, Head};
+use crate::host::{Applied, Host, Tier, commit};
+use crate::manifest::{Change, Garbage, Manifest, Names, Writer};
+use crate::{Error, names};
+
+/// Time between two listings of the stream's folder.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Most objects that one entry names.
+const NAMES_MAX: usize = 1024;
+
+pub(super) struct Session {
+    pub(super) writer: Writer,
+    pub(super) name: String,
+    /// The version of the head, while it is known to name this writer.
+    version: Option<Version>,
+    /// What the last head of this writer covers.
+    pub(super) saved: Option<Applied>,
+    /// When the folder is listed next, monotonic.
+    pub(super) sweep_at_ns: u64,
+}
+
+impl Session {
+    /// Commits a new writer, which makes the entries of earlier ones void.
+    pub(super) async fn begin<H: Host>(
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        name: &str,
+        manifest: &Manifest,
+    ) -> Result<(Self, Arc<Manifest>), Error> {
+        let writer = Writer {
+            number: manifest
+                .writers
+                .last()
+                .map_or(0, |last| last.number)
+                .saturating_add(1),
+            token: host.random().max(1),
+            revision: 0,
+        };
+        let manifest = commit(host, 0, Change::Writer(writer)).await?;
+        let session = Self {
+            writer,
+            name: name.to_owned(),
+            version: None,
+            saved: None,
+            // By then the uploads of earlier writers have ended.
+            sweep_at_ns: host.now().after(tier.delete_delay),
+        };
+        session
+            .is_current(&manifest)
+            .then_some((session, manifest))
+            .ok_or(Error::Interrupted)
+    }
+
+    pub(super) fn is_current(&self, manifest: &Manifest) -> bool {
+        manifest.writers.last() == Some(&self.writer)
+    }
+
+    pub(super) async fn commit(&self, host: &impl Host, change: Change) -> Result<Arc<Manifest>, Error> {
+        commit(host, self.writer.token, change).await
+    }
+
+    /// Puts this writer into the head, unless it is known to be there. That fences all others. If the head has a history
+    /// that the log lacks, this stream is fenced instead.
+    pub(super) async fn take_head<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Arc<Manifest>,
+    ) -> Result<(), Error> {
+        if self.version.is_some() {
+            return Ok(());
+        }
+        host.check_bucket(&manifest.tier).await?;
+        host.record_writer(manifest).await?;
+        let (head, condition) = match head::read(&*tier.bucket, &manifest.folder).await? {
+            Some((head, version)) => (head, Condition::Matches(version)),
+            None => (self.new_head(host, tier, manifest).await?, Condition::Absent),
+        };
+        if let Condition::Matches(version) = &condition {
+            if head.is_deleted || !is_known(&manifest.writers, head.writer) && !seeded::has("tier-unfenced") {
+                // If the other writer is a later one of this log, the entry is void.
+                self.commit(host, Change::Fenced(why_fenced(&head, manifest).to_owned()))
+                    .await?;
+                return Err(Error::Interrupted);
+            }
+            // A write of this writer has taken effect although it failed, or has not.
+            if head.writer.token == self.writer.token {
+                self.version = Some(version.clone());
+                return Ok(());
+            }
+        }
+        self.put(host, tier, manifest, head, condition).await
+    }
+
+    /// The head for a folder that has none.
+    async fn new_head<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+    ) -> Result<Head, Error> {
+        if manifest.saved.time_ns != 0 {
+            // The tier may name the wrong bucket. Unless that is certain to lose nothing, leave everything as it is.
+            let objects: BTreeSet<String> = tier
+                .bucket
+                .list(&manifest.folder)
+                .await?
+                .objects
+                .into_iter()
+                .collect();
+            let mut missing: Vec<String> = manifest.pieces.iter().map(crate::Piece::name).collect();
+            missing.retain(|name| !objects.contains(name));
+            let is_empty = missing.len() == manifest.pieces.len();
+            host.shared().0.lock().suspects.extend(missing);
+            let has_stubs =
+                host.with(|stream, _| stream.store().first_local() > stream.store().state().first_seq);
+            if is_empty && has_stubs.await != Some(false) {
+                return Err(Error::NoHead);
+            }
+            self.saved = None;
+        }
+        Ok(Head::new(host.account(), &self.name))
+    }
+
+    async fn put<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+        mut head: Head,
+        condition: Condition,
+    ) -> Result<(), Error> {
+        (head.writer.number, head.writer.token) = (self.writer.number, self.writer.token);
+        head.nonce = host.random();
+        self.version = Some(
+            tier.bucket
+                .put(&names::head(&manifest.folder), head.to_object(), condition)
+                .await?,
+        );
+        Ok(())
+    }
+
+    /// Replaces the head. After a failure, [`Self::take_head`] finds out whose it is.
+    pub(super) async fn replace_head<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+        head: Head,
+    ) -> Result<(), Error> {
+        let version = self.version.take().ok_or(Error::Interrupted)?;
+        self.put(host, tier, manifest, head, Condition::Matches(version))
+            .await
+    }
+
+    /// Deletes the garbage that is due, and sweeps if that is due. Returns the time until the next of these.
+    pub(super) async fn tidy<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+    ) -> Result<Duration, Error> {
+        let now = host.now();
+        let wait = |garbage: &Garbage| {
+            let age = u64::try_from(now.wall_ns.saturating_sub(garbage.unlisted_ns)).unwrap_or(0);
+            let delay = if garbage.is_urgent {
+                Duration::ZERO
+            } else {
+                tier.delete_delay
+            };
+            delay.saturating_sub(Duration::from_nanos(age))
+        };
+        let unlisted = manifest.garbage.iter().filter(|garbage| garbage.unlisted_ns != 0);
+        let due = unlisted.clone().filter(|garbage| wait(garbage).is_zero());
+        let names: Vec<String> = due.take(NAMES_MAX).map(|garbage| garbage.name.clone()).collect();
+        let next = unlisted.map(wait).min().unwrap_or(Duration::MAX);
+        if !names.is_empty() {
+            delete_all(&*tier.bucket, &manifest.folder, &names).await?;
+            self.commit(host, Change::Deleted(Names { names })).await?;
+        } else if self.sweep_at_ns <= now.mono_ns {
+            self.sweep(host, tier, manifest).await?;
+        }
+        Ok(next.min(Duration::from_nanos(self.sweep_at_ns.saturating_sub(now.mono_ns))))
+    }
+
+    /// Compares the folder with the manifest. No upload of this writer is in progress, and earlier ones can add nothing.
+    async fn sweep<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
+        let mut objects: BTreeSet<String> = tier
+            .bucket
+            .list(&manifest.folder)
+            .await?
+            .objects
+            .into_iter()
+            .collect();
+        if !objects.remove("head") {
+            self.version = None;
+        }
+        let mut missing: Vec<String> = manifest.pieces.iter().map(crate::Piece::name).collect();
+        missing.retain(|name| !objects.remove(name));
+        host.shared().0.lock().suspects.extend(missing);
+        for garbage in &manifest.garbage {
+            objects.remove(&garbage.name);
+        }
+        // A later writer's objects belong to a cluster that has taken over.
+        let is_orphan =
+            |name: &String| names::parse_piece(name).is_some_and(|(.., writer)| writer <= self.writer.number);
+        let names: Vec<String> = objects.into_iter().filter(is_orphan).take(NAMES_MAX).collect();
+        let is_complete = names.len() < NAMES_MAX;
+        if !names.is_empty() && !seeded::has("tier-unswept") {
+            self.commit(host, Change::Discard(Names { names })).await?;
+        }
+        if is_complete {
+            self.sweep_at_ns = host.now().after(SWEEP_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+fn why_fenced(head: &Head, manifest: &Manifest) -> &'static str {
+    if head.is_deleted {
+        "another cluster has deleted the stream from the bucket"
+    } else if manifest
+        .writers
+        .iter()
+        .any(|writer| writer.token == head.writer.token)
+    {
+        "the bucket has a later state of the stream than this cluster"
+    } else {
+        "another cluster has taken over the stream in the bucket"
+    }
+}

@@ -1,0 +1,255 @@
+//! What every replica does by itself: it offloads saved messages, downloads them again, and repairs damaged ones from the
+//! bucket.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_store::{Batch, Message, Seq, seeded};
+
+use crate::bucket::{Bucket as _, BucketError};
+use crate::host::{Host, Now, Progress, Stream, Tier};
+use crate::manifest::{Manifest, Phase};
+use crate::piece::{Piece, Table};
+use crate::{Error, IDLE, Steps};
+
+/// Interval of the checks whether the store has written what was downloaded.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// For this long, its own upload proves that a server can reach a piece.
+const FRESH_UPLOAD_NS: u64 = 10_000_000_000;
+/// Most pieces that one step verifies before it offloads them.
+const VERIFIED_MAX: usize = 16;
+/// Most damaged messages that one step looks at.
+const DAMAGED_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub(crate) struct Local {
+    /// The folder that the other fields are about.
+    folder: String,
+    /// This server has read the tables of the pieces before this sequence.
+    verified: Seq,
+    /// The damaged messages that a download has not repaired.
+    unrepaired: BTreeSet<Seq>,
+}
+
+/// The replica at the start of a step.
+struct View {
+    manifest: Arc<Manifest>,
+    first_local: Seq,
+    first_stub: Option<Seq>,
+    /// The saved messages before it are beyond a local limit.
+    boundary: Seq,
+    damaged: Vec<Seq>,
+    is_restoring: bool,
+    awaits_checkpoint: bool,
+}
+
+fn view(stream: &mut dyn Stream, now: Now) -> Option<View> {
+    let manifest = Arc::clone(stream.manifest()?);
+    let (store, limits) = (stream.store(), manifest.limits);
+    let oldest_ns = now.wall_ns.saturating_sub_unsigned(limits.age_ns);
+    let by_age = (limits.age_ns > 0).then(|| store.seq_at_time(oldest_ns));
+    let by_bytes = (limits.bytes > 0).then(|| store.start_of_newest(limits.bytes));
+    let saved = if seeded::has("tier-unsaved-offloaded") {
+        Seq::LIMIT
+    } else {
+        Seq(manifest.saved.seq).next()
+    };
+    let first_seq = store.state().first_seq;
+    let mut damaged = store.lost(DAMAGED_MAX);
+    damaged.retain(|seq| *seq >= first_seq && manifest.piece_of(*seq).is_some());
+    Some(View {
+        first_local: store.first_local(),
+        first_stub: (!manifest.offloads())
+            .then(|| store.next_stub(first_seq))
+            .flatten(),
+        boundary: by_age.max(by_bytes).unwrap_or_default().min(saved),
+        damaged,
+        is_restoring: store.is_restoring(),
+        awaits_checkpoint: store.has_obsolete_files() || store.first_local() > first_seq,
+        manifest,
+    })
+}
+
+/// Reports a piece that is missing or corrupt to the leader's loop.
+pub(crate) fn suspect(host: &impl Host, piece: &Piece) -> Error {
+    let name = piece.name();
+    host.shared().0.lock().suspects.insert(name.clone());
+    Error::Other(format!("the object {name} is missing or corrupt"))
+}
+
+/// The intact messages of a piece.
+pub(crate) async fn download<H: Host>(
+    host: &H,
+    tier: &Tier<H::Bucket>,
+    manifest: &Manifest,
+    piece: &Piece,
+) -> Result<Vec<Message>, Error> {
+    let key = tier.keys.unwrap(&manifest.key)?;
+    match tier.bucket.get(&manifest.object(piece), None).await {
+        Ok((object, _)) => Ok(host.compute(|| piece.decode(key.as_ref(), &object))),
+        Err(BucketError::NotFound) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Puts the messages of `piece` in place of stubs and damaged messages. Returns their sequences.
+async fn bring_back(host: &impl Host, manifest: &Manifest, piece: &Piece) -> Result<Vec<Seq>, Error> {
+    let (tier, _turn) = (host.tier(&manifest.tier)?, host.turn(Some(&manifest.tier)).await);
+    let messages = download(host, &tier, manifest, piece).await?;
+    let batch = |message: &Message| Batch::received(message.encoded(), message.seq(), 1);
+    let copies: Vec<Batch> = host.compute(|| messages.iter().filter_map(batch).collect());
+    let folder = manifest.folder.clone();
+    let restore = move |stream: &mut dyn Stream, _| {
+        // A snapshot from a peer may have brought another history.
+        if stream
+            .manifest()
+            .is_some_and(|manifest| manifest.folder == folder)
+        {
+            stream.store().restore(&copies);
+        }
+    };
+    host.with(restore).await.ok_or(Error::Interrupted)?;
+    Ok(messages.iter().map(Message::seq).collect())
+}
+
+impl Local {
+    /// Reads the table of a piece, which proves that this server can read its messages.
+    async fn verify(host: &impl Host, manifest: &Manifest, piece: &Piece) -> Result<(), Error> {
+        let now_ns = host.now().mono_ns;
+        let is_fresh = |(random, at_ns): &(u64, u64)| {
+            *random == piece.random && now_ns.saturating_sub(*at_ns) < FRESH_UPLOAD_NS
+        };
+        if host.shared().0.lock().uploads.iter().any(is_fresh) {
+            return Ok(());
+        }
+        let tier = host.tier(&manifest.tier)?;
+        let key = tier.keys.unwrap(&manifest.key)?;
+        match tier
+            .bucket
+            .get(&manifest.object(piece), Some(piece.table_range()))
+            .await
+        {
+            Ok((table, _)) if Table::decode(piece, key.as_ref(), &table).is_some() => {
+                host.keep_table(piece, table);
+                Ok(())
+            }
+            Ok(_) | Err(BucketError::NotFound) => Err(suspect(host, piece)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn offload(&mut self, host: &impl Host, view: &View) -> Result<Duration, Error> {
+        let manifest = &view.manifest;
+        let is_owner = manifest.fenced.is_empty() && !host.tier(&manifest.tier)?.is_read_only;
+        let boundary = if is_owner { view.boundary } else { Seq::ZERO };
+        self.verified = self.verified.max(view.first_local);
+        let mut outcome = Ok(());
+        let pieces = &manifest.pieces[manifest.within(self.verified.min(boundary)..boundary)];
+        for piece in pieces
+            .iter()
+            .take(VERIFIED_MAX)
+            .filter(|_| self.verified < boundary)
+            .collect::<Vec<_>>()
+        {
+            outcome = Self::verify(host, manifest, piece).await;
+            if outcome.is_err() {
+                break;
+            }
+            self.verified = piece.seqs().end;
+        }
+        // Stubs from a restore or a peer are packed too.
+        let (before, folder) = (
+            boundary.min(self.verified).max(view.first_local),
+            manifest.folder.clone(),
+        );
+        let offload = move |stream: &mut dyn Stream, _| {
+            if stream
+                .manifest()
+                .is_some_and(|manifest| manifest.offloads() && manifest.folder == folder)
+            {
+                stream.store().offload(before);
+            }
+        };
+        host.with(offload).await.ok_or(Error::Interrupted)?;
+        outcome?;
+        let will_age = is_owner && manifest.limits.age_ns > 0 && boundary.0 <= manifest.saved.seq;
+        Ok(match Duration::from_nanos(manifest.limits.age_ns / 16) {
+            _ if pieces.len() > VERIFIED_MAX => Duration::ZERO,
+            wait if will_age => wait.clamp(Duration::from_millis(250), Duration::from_secs(60)),
+            _ => IDLE,
+        })
+    }
+
+    async fn download(host: &impl Host, manifest: &Manifest, stub: Seq) -> Result<Duration, Error> {
+        let missing = || Error::Other(format!("message {stub} is missing from the bucket"));
+        let piece = manifest.piece_of(stub).ok_or_else(missing)?;
+        let bytes = piece.record_bytes.into();
+        if host.with(move |stream, _| stream.has_room(bytes)).await == Some(false) {
+            return Err(Error::Other(
+                "the storage limits leave no room to download the offloaded messages".into(),
+            ));
+        }
+        if bring_back(host, manifest, piece)
+            .await?
+            .binary_search(&stub)
+            .is_err()
+        {
+            return Err(suspect(host, piece));
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Downloads the piece of one damaged message. Returns whether there was one.
+    async fn repair(&mut self, host: &impl Host, view: &View) -> Result<bool, Error> {
+        self.unrepaired
+            .retain(|seq| view.damaged.binary_search(seq).is_ok());
+        let seq = view.damaged.iter().find(|seq| !self.unrepaired.contains(seq));
+        let Some(piece) = seq.and_then(|seq| view.manifest.piece_of(*seq)) else {
+            return Ok(false);
+        };
+        bring_back(host, &view.manifest, piece).await?;
+        self.unrepaired
+            .extend(view.damaged.iter().filter(|seq| piece.seqs().contains(seq)));
+        Ok(true)
+    }
+}
+
+impl<H: Host> Steps<H> for Local {
+    async fn step(&mut self, host: &H) -> Result<Duration, Error> {
+        let view = host.with(view).await.ok_or(Error::Interrupted)?;
+        let Some(view) = view.filter(|view| view.manifest.phase() != Phase::Retired) else {
+            host.shared().0.lock().is_local = false;
+            return Ok(IDLE);
+        };
+        let manifest = &view.manifest;
+        if self.folder != manifest.folder || !manifest.offloads() {
+            self.verified = Seq::ZERO;
+            self.folder.clone_from(&manifest.folder);
+        }
+        let is_downloaded =
+            manifest.phase() == Phase::Leaving && view.first_stub.is_none() && !view.is_restoring;
+        let is_local = {
+            let is_local = &mut host.shared().0.lock().is_local;
+            *is_local = is_downloaded && (*is_local || !view.awaits_checkpoint);
+            *is_local
+        };
+        if view.is_restoring || is_downloaded && !is_local {
+            return Ok(POLL_INTERVAL);
+        }
+        if self.repair(host, &view).await? {
+            return Ok(POLL_INTERVAL);
+        }
+        match view.first_stub {
+            Some(stub) => Self::download(host, manifest, stub).await,
+            None if manifest.offloads() => self.offload(host, &view).await,
+            // A running job may still turn messages into stubs.
+            None if view.awaits_checkpoint => Ok(Duration::from_secs(1)),
+            None => Ok(IDLE),
+        }
+    }
+
+    fn error(progress: &mut Progress) -> &mut Option<String> {
+        &mut progress.local_error
+    }
+}

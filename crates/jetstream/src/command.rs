@@ -105,6 +105,8 @@ fn take_id(bytes: &mut &[u8]) -> Option<u32> {
     u32::try_from(take(bytes)?).ok()
 }
 
+/// The first bytes of an entry of the stream's tier. [`Command`] is closed, and has no variant for it.
+pub(crate) const TIER_ENTRY: [u8; 2] = [VERSION, 12];
 /// Opcode of a wrapper that makes the following command conditional on the stream's last sequence.
 const CONDITIONAL: u8 = 11;
 /// Size of that wrapper, bytes.

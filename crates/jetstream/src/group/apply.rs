@@ -46,6 +46,9 @@ impl StreamGroup {
         if self.is_void(&entry.body) {
             return Outcome::Failed("the entry depends on an earlier one that was rejected".into());
         }
+        if let Some(outcome) = self.apply_tier_entry(&entry.body) {
+            return outcome;
+        }
         match &entry.body {
             EntryBody::Messages(_) => {
                 self.apply_messages(entry, now, fx);
@@ -222,14 +225,7 @@ impl StreamGroup {
                 self.stream.starts_at_one |= up_to == 0 && keep == 0 && filter.is_empty();
                 self.apply_purge(&filter, up_to, keep, now, fx)
             }
-            Command::Delete { seq, erase } => {
-                let mut removed = self.new_removed();
-                self.stream
-                    .store
-                    .remove(Seq(seq), erase, &mut removed.listener(&self.consumers));
-                self.notify_removed(removed, false, now, fx);
-                Outcome::Done
-            }
+            Command::Delete { seq, erase } => self.apply_delete(seq, erase, now, fx),
             Command::Expire { ranges } => {
                 let removed = self.remove_ranges(&ranges, true);
                 for (seq, subject) in &removed.messages {
@@ -282,6 +278,18 @@ impl StreamGroup {
                 Outcome::Done
             }
         }
+    }
+
+    fn apply_delete(&mut self, seq: u64, erase: bool, now: Now, fx: &mut dyn Effects) -> Outcome {
+        let mut removed = self.new_removed();
+        self.stream
+            .store
+            .remove(Seq(seq), erase, &mut removed.listener(&self.consumers));
+        if let Some(manifest) = self.stream.manifest.as_mut().filter(|_| erase) {
+            std::sync::Arc::make_mut(manifest).erase(Seq(seq));
+        }
+        self.notify_removed(removed, false, now, fx);
+        Outcome::Done
     }
 
     pub(super) fn apply_consumer_create(

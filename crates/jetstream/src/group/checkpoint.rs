@@ -1,7 +1,7 @@
 //! Checkpoints: the state of a stream at one log index, without its messages, which the store keeps.
 //!
 //! A checkpoint holds, in this order: configuration, creation time, the ids in the duplicate window, consumers, source
-//! positions, schedules, the `starts_at_one` flag, and the consumers' own raft groups. New fields are appended, so that
+//! positions, schedules, flags, the tier's manifest, and the consumers' own raft groups. New fields are appended, so that
 //! checkpoints of earlier versions stay readable.
 //!
 //! An unreplicated stream encodes its live consumers, so no entry may be in flight. A replica encodes only committed
@@ -16,6 +16,8 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{LogIndex, MsgStore, Seq};
+use natterjack_tier::Manifest;
+use prost::Message as _;
 
 use super::StreamGroup;
 use crate::clock::Now;
@@ -25,6 +27,9 @@ use crate::source::Position;
 /// Reserved key among the source positions, which stores `LateTtls::last`. No source has this key, and earlier
 /// versions preserve it.
 const LATE_TTLS: &str = "";
+/// The flags of a checkpoint.
+const STARTS_AT_ONE: u64 = 1;
+const HAS_MANIFEST: u64 = 2;
 
 impl StreamGroup {
     /// Restores a stream from the state of its checkpoint. [`Self::replay`] follows for later entries, then
@@ -113,7 +118,11 @@ impl StreamGroup {
             self.stream.schedules.set(&subject, seq, at_ns);
         }
         // Checkpoints of earlier versions end here.
-        self.stream.starts_at_one = take(bytes).map_or(self.stream.starts_at_one, |n| n != 0);
+        let flags = take(bytes).unwrap_or_else(|| self.stream.starts_at_one.into());
+        self.stream.starts_at_one = flags & STARTS_AT_ONE != 0;
+        if flags & HAS_MANIFEST != 0 {
+            self.stream.manifest = Some(Manifest::decode(take_bytes(bytes)?).ok()?.into());
+        }
         match &mut self.replica {
             Some(replica) => replica.consumers.decode_groups(bytes),
             None => Some(()),
@@ -173,7 +182,14 @@ impl StreamGroup {
             put(&mut out, seq.0);
             put(&mut out, at_ns.cast_unsigned());
         }
-        put(&mut out, u64::from(self.stream.starts_at_one));
+        let manifest = self.stream.manifest.as_ref();
+        put(
+            &mut out,
+            u64::from(self.stream.starts_at_one) | manifest.map_or(0, |_| HAS_MANIFEST),
+        );
+        if let Some(manifest) = manifest {
+            put_bytes(&mut out, &manifest.encode_to_vec());
+        }
         if let Some(replica) = &self.replica {
             replica.consumers.encode_groups(&mut out);
         }

@@ -113,6 +113,17 @@ impl StreamGroup {
         if self.in_flight.len() >= IN_FLIGHT_ENTRIES_MAX || self.refusal.is_some() || self.is_following() {
             return None;
         }
+        if let Some((entry, ticket)) = self.tiering.queue.pop_front() {
+            return Some(Proposal {
+                body: EntryBody::Command(entry),
+                relaxed: false,
+                waiters: Waiters {
+                    ticket: Some(ticket),
+                    is_quick: true,
+                    ..Waiters::default()
+                },
+            });
+        }
         // An ordered command depends on the messages before it. Wait for those, since the log might reject them and
         // accept the command.
         let is_command = |entry: &(EntryBody, Waiters)| matches!(entry.0, EntryBody::Command(_));

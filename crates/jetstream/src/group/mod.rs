@@ -32,6 +32,7 @@ mod readers;
 mod replica;
 mod rollback;
 mod settings;
+mod tier;
 mod unlogged;
 mod upstream;
 mod views;
@@ -40,6 +41,7 @@ pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
 pub use backup::{FillWait, pack_messages, try_pack_messages};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
+pub use tier::TierSignal;
 pub use views::ConsumerView;
 
 use std::collections::VecDeque;
@@ -193,6 +195,7 @@ pub struct StreamGroup {
     /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
     interest_proposals: usize,
     readers: readers::PendingReaders,
+    tiering: tier::Tiering,
     /// For an incoming stream, the leading parts of the next message's payload.
     payload_parts: Vec<u8>,
     /// Replication state, if the stream has other replicas.
@@ -259,6 +262,7 @@ impl StreamGroup {
             retry_barriers: Vec::new(),
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
+            tiering: tier::Tiering::default(),
             payload_parts: Vec::new(),
             replica: None,
         }
@@ -321,7 +325,7 @@ impl StreamGroup {
     /// Whether nothing is in flight or waiting to be proposed.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.is_idle() && self.commands.is_empty()
+        self.is_idle() && self.commands.is_empty() && self.tiering.queue.is_empty()
     }
 
     /// The last message in flight that a read must wait for, because its publisher expects no ack or it is a retained

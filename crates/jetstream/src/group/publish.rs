@@ -154,8 +154,8 @@ impl StreamGroup {
     }
 
     fn publish_batched(&mut self, now: Now, id: &[u8], message: &Incoming<'_>, fx: &mut dyn Effects) {
-        let outcome = if self.stream.config.sealed {
-            BatchOutcome::Refused(errors::STREAM_SEALED, None)
+        let outcome = if let Err(error) = self.stream.check_writable() {
+            BatchOutcome::Refused(error, None)
         } else {
             match self.stream.check_size(message) {
                 Ok(()) if !self.stream.config.allow_atomic => {

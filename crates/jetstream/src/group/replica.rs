@@ -72,6 +72,7 @@ impl StreamGroup {
         // Enable this only after decoding, since the ids in the checkpoint are applied rather than in flight.
         self.stream.dedup.track_in_flight_separately();
         self.apply_limits();
+        self.follow_manifest();
         self.stream.rewind();
         self.reconcile_groups(&mut crate::effect::Silent);
         is_intact
@@ -168,6 +169,7 @@ impl StreamGroup {
         waiters.extend(self.closed.drain(..).map(|(_, waiters)| waiters));
         let commands = self.commands.drain(..).filter_map(|(_, ticket)| ticket);
         let mut tickets: Vec<Ticket> = commands.collect();
+        tickets.extend(self.tiering.queue.drain(..).map(|(_, ticket)| ticket));
         tickets.extend(waiters.iter().filter_map(|waiters| waiters.ticket));
         let deferred = waiters.into_iter().flat_map(|waiters| waiters.deferred);
         tickets.extend(deferred.chain(self.deferred.drain(..)).map(|(ticket, _)| ticket));

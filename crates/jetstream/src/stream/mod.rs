@@ -78,6 +78,7 @@ pub(crate) struct InFlight {
 
 /// A stream.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Stream {
     pub(crate) config: StreamConfig,
     pub(crate) created: GoTime,
@@ -106,6 +107,10 @@ pub struct Stream {
     pub(crate) expiring: bool,
     /// Whether the stream is [incoming](natterjack_jsapi::extensions::incoming).
     pub(crate) is_incoming: bool,
+    /// What is in the bucket, if the stream has a tier.
+    pub(crate) manifest: Option<std::sync::Arc<natterjack_tier::Manifest>>,
+    /// Whether its tier is read-only.
+    pub(crate) is_read_only: bool,
 }
 
 /// Parses a transform, which was checked with the configuration.
@@ -144,6 +149,8 @@ impl Stream {
             applied: LogIndex(0),
             expiring: false,
             is_incoming: false,
+            manifest: None,
+            is_read_only: false,
         };
         stream.derive(config);
         stream.reset_overlay();
@@ -218,21 +225,37 @@ impl Stream {
         self.fast_batches.clear();
         self.schedules.rewind();
         let last = self.overlay.last_seq;
-        let id = self
-            .store
-            .try_load(last)
-            .ok()
-            .and_then(Result::ok)
-            .and_then(|message| {
-                let id = header(message.headers(), natterjack_jsapi::headers::MSG_ID)?;
-                Some((Box::from(id), last))
-            });
-        self.dedup.set_last(id);
+        self.dedup.set_last(self.stored_id(last).map(|id| (id, last)));
         for upstream in &mut self.upstreams {
             upstream.position.seq = 0;
         }
         self.resume_upstreams();
         self.update_usage();
+    }
+
+    /// The id of the last message `seq`. If that is offloaded, the manifest has it.
+    pub(crate) fn stored_id(&self, seq: Seq) -> Option<Box<[u8]>> {
+        if seq < self.store.first_local() {
+            let saved = &self.manifest.as_ref()?.saved;
+            let is_known =
+                saved.seq == seq.0 && !saved.last_id.is_empty() && is_stored(self.store.as_ref(), seq);
+            return is_known.then(|| saved.last_id.as_slice().into());
+        }
+        let message = self.store.try_load(seq).ok()?.ok()?;
+        header(message.headers(), natterjack_jsapi::headers::MSG_ID).map(Box::from)
+    }
+
+    /// Checks that the stream takes publishes.
+    pub(crate) fn check_writable(&self) -> Result<(), natterjack_jsapi::ApiError> {
+        if self.config.sealed {
+            return Err(natterjack_jsapi::errors::STREAM_SEALED);
+        }
+        if self.is_read_only {
+            return Err(natterjack_jsapi::errors::stream_store_failed(
+                "the stream's tier is read-only",
+            ));
+        }
+        Ok(())
     }
 
     /// Clears state derived from messages: ids, origins, schedules.
@@ -242,12 +265,13 @@ impl Stream {
         self.late_ttls = late_ttl::LateTtls::default();
         self.schedules = schedule::Schedules::default();
         self.starts_at_one = false;
+        self.manifest = None;
     }
 
     /// Updates the storage usage, including messages in flight.
     pub(crate) fn update_usage(&mut self) {
         self.charge
-            .set(self.store.state().bytes.saturating_add(self.overlay.bytes));
+            .set(self.store.local_bytes().saturating_add(self.overlay.bytes));
     }
 
     /// Whether the limits allow `more` bytes.

@@ -112,9 +112,7 @@ impl Stream {
         message: &Incoming<'a>,
         interest: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<(ParsedHeaders<'a>, bool), Verdict> {
-        if self.config.sealed {
-            return Err(Verdict::Refused(errors::STREAM_SEALED));
-        }
+        self.check_writable().map_err(Verdict::Refused)?;
         self.check_size(message).map_err(Verdict::Refused)?;
         let parsed = if message.headers.is_empty() {
             if self.config.allow_msg_counter {

@@ -1,0 +1,333 @@
+//! The stream's side of tiered storage: it applies the entries of its manifest, and lends itself to the rules in
+//! `natterjack-tier`.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use natterjack_jsapi::extensions::tier::{TIER, TierSettings, offload_obstacle};
+use natterjack_jsapi::stream::{Compression, StreamConfig};
+use natterjack_jsapi::{ApiError, errors, headers, json};
+use natterjack_store::{EntryBody, Message, MsgStore, NewRecord, Seq, flags};
+use natterjack_tier::{
+    Applied, Change, Entry, Error, Manifest, Phase, Pinned, SavedConsumer, SourcePosition, StreamState,
+};
+use prost::Message as _;
+
+use super::backup::GAP_RECORDS_MAX;
+use super::{Outcome, StreamGroup, Ticket};
+use crate::clock::Now;
+use crate::command::{Command, TIER_ENTRY};
+use crate::limits::UNAPPLIED_BYTES_MAX;
+use crate::source::Position;
+use crate::stream::value;
+
+/// The rules look at a growing stream again after this many bytes.
+const SIGNAL_BYTES: u64 = 1 << 20;
+/// Most ranges of sequences that one entry removes.
+const RANGES_MAX: usize = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Tiering {
+    /// Entries to be proposed.
+    pub(super) queue: VecDeque<(Bytes, Ticket)>,
+    applied: Applied,
+    /// The value of `applied.entries` when the stream was last pinned.
+    pinned_entries: u64,
+}
+
+/// Changes whenever [`natterjack_tier::run`] may have new work, and rarely otherwise.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TierSignal {
+    bytes: u64,
+    has_unpinned: bool,
+    leads: bool,
+    damaged: u64,
+}
+
+impl StreamGroup {
+    /// What the stream's log says is in its bucket. Each change makes a new allocation while a clone is held.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn manifest(&self) -> Option<&Arc<Manifest>> {
+        self.stream.manifest.as_ref()
+    }
+
+    /// Besides this, the rules depend on the manifest, the configuration and the server's settings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tier_signal(&self) -> TierSignal {
+        TierSignal {
+            bytes: self.tiering.applied.bytes / SIGNAL_BYTES,
+            has_unpinned: self.tiering.applied.entries != self.tiering.pinned_entries,
+            leads: !self.is_following(),
+            damaged: self.stream.store.state().lost_msgs,
+        }
+    }
+
+    /// Queues an entry of the manifest. Its outcome is reported with `ticket`.
+    #[doc(hidden)]
+    pub fn propose_tier(&mut self, entry: &Entry, ticket: Ticket) {
+        let bytes = [&TIER_ENTRY[..], &entry.encode_to_vec()].concat();
+        self.tiering.queue.push_back((bytes.into(), ticket));
+    }
+
+    /// Makes the stream refuse publishes, because its tier is read-only.
+    #[doc(hidden)]
+    pub const fn set_read_only(&mut self, is_read_only: bool) {
+        self.stream.is_read_only = is_read_only;
+    }
+
+    /// Counts the local bytes against the storage limits again, after messages were offloaded or downloaded.
+    #[doc(hidden)]
+    pub fn update_usage(&mut self) {
+        self.stream.update_usage();
+    }
+
+    /// Checks an update against the tier that the stream has, perhaps by a policy.
+    ///
+    /// # Errors
+    /// The update names another tier, or needs messages that may be offloaded.
+    #[doc(hidden)]
+    pub fn check_tier_update(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        let Some(manifest) = self
+            .manifest()
+            .filter(|manifest| manifest.phase() != Phase::Restoring)
+        else {
+            return Ok(());
+        };
+        let named = TierSettings::parse(&config.metadata)
+            .ok()
+            .and_then(|settings| settings.tier);
+        if manifest.phase() == Phase::Saving && named.is_some_and(|tier| tier != manifest.tier) {
+            let text = format_args!(
+                "{TIER}: the stream is saved to the tier {:?}; set none first",
+                manifest.tier
+            );
+            return Err(errors::stream_invalid_config(text));
+        }
+        let store = &self.stream.store;
+        match offload_obstacle(config) {
+            Some(feature) if manifest.offloads() || store.first_local() > store.state().first_seq => {
+                Err(errors::stream_invalid_config(format_args!(
+                    "a stream with offloaded messages cannot have {feature}: set natterjack.local_age and \
+                     natterjack.local_bytes to none, and wait for the download"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies `body` if it is an entry of the manifest, and otherwise counts it as a change to be saved.
+    pub(super) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
+        let applied = &mut self.tiering.applied;
+        let bytes = match body {
+            EntryBody::Command(bytes) => bytes.strip_prefix(&TIER_ENTRY),
+            EntryBody::Messages(batch) => {
+                applied.bytes = applied.bytes.saturating_add(batch.body.len() as u64);
+                None
+            }
+        };
+        let Some(bytes) = bytes else {
+            applied.entries = applied.entries.saturating_add(1);
+            return None;
+        };
+        let entry = Entry::decode(bytes).unwrap_or_default();
+        let sources = match &entry.change {
+            Some(Change::Restored(state)) => state.sources.clone(),
+            _ => Vec::new(),
+        };
+        if !entry.apply(&mut self.stream.manifest) {
+            return Some(Outcome::Failed("the entry is void".into()));
+        }
+        for SourcePosition { key, seq, identity } in sources {
+            self.stream.origins.insert(key, Position { seq, identity });
+        }
+        self.follow_manifest();
+        Some(Outcome::Done)
+    }
+
+    /// Stops offloading at once if the manifest no longer allows it.
+    pub(super) fn follow_manifest(&mut self) {
+        let (manifest, store) = (self.stream.manifest.as_ref(), &mut self.stream.store);
+        if manifest.is_none_or(|manifest| !manifest.offloads() || !manifest.fenced.is_empty()) {
+            store.offload(Seq::ZERO);
+        }
+        // A replica that was away while the stream left its tier gets the messages from its peers.
+        if manifest.is_none_or(|manifest| manifest.phase() == Phase::Retired)
+            && store.first_local() > store.state().first_seq
+        {
+            store.abandon_stubs();
+        }
+    }
+
+    /// The id of the last message, even if that is offloaded.
+    fn last_id(&self) -> Vec<u8> {
+        let last = self.stream.store.state().last_seq;
+        self.stream.stored_id(last).map(Vec::from).unwrap_or_default()
+    }
+
+    fn append_saved(&mut self, message: &Message) -> Result<(), Error> {
+        let (last, seq, ts_ns) = (self.stream.overlay.last_seq, message.seq(), message.ts_ns());
+        if seq <= last || seq > Seq::LIMIT {
+            return Err(Error::Other(format!("the saved message {seq} is out of order")));
+        }
+        self.stream
+            .charge
+            .check(message.encoded().len() as u64)
+            .map_err(|error| Error::Other(error.description.into_owned()))?;
+        match seq.0.saturating_sub(last.next().0) {
+            0 => {}
+            1..=GAP_RECORDS_MAX if last > Seq::ZERO => {
+                (last.next().0..seq.0).for_each(|hole| self.append_hole(Seq(hole), ts_ns))
+            }
+            _ => self.skip_sequences(seq.previous(), ts_ns),
+        }
+        self.close_full_batch();
+        self.batch.push(&NewRecord {
+            seq,
+            ts_ns,
+            subject: message.subject(),
+            headers: message.headers(),
+            payload: message.payload(),
+            // What a rollup has replaced is not among the saved messages.
+            flags: message.flags() & !(flags::ROLLUP_ALL | flags::ROLLUP_SUBJECT),
+            ttl_s: message.ttl_s(),
+        });
+        if let Some(id) =
+            value(message.headers(), headers::MSG_ID).filter(|_| message.flags() & flags::MSG_ID != 0)
+        {
+            self.stream.dedup.insert(id, seq, ts_ns);
+        }
+        self.stream.mark_assigned(seq, ts_ns);
+        self.stream.add_in_flight(
+            message.subject(),
+            message.headers().len(),
+            message.payload().len(),
+            seq,
+        );
+        Ok(())
+    }
+}
+
+const fn own_time(now: natterjack_tier::Now) -> Now {
+    Now {
+        wall_ns: now.wall_ns,
+        mono_ns: now.mono_ns,
+    }
+}
+
+#[doc(hidden)]
+impl natterjack_tier::Stream for StreamGroup {
+    fn store(&mut self) -> &mut dyn MsgStore {
+        self.stream.store.as_mut()
+    }
+
+    fn config(&self) -> &StreamConfig {
+        self.stream.config()
+    }
+
+    fn manifest(&self) -> Option<&Arc<Manifest>> {
+        self.stream.manifest.as_ref()
+    }
+
+    fn applied(&self) -> Applied {
+        self.tiering.applied
+    }
+
+    fn leads(&self) -> bool {
+        !self.is_following()
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        self.stream.charge.room() >= bytes
+    }
+
+    fn pin(&mut self, now: natterjack_tier::Now) -> Option<Pinned> {
+        let manifest = Arc::clone(self.stream.manifest.as_ref().filter(|_| !self.is_following())?);
+        let (config, state) = (self.stream.config(), self.stream.store.state());
+        let consumers = self.consumers.stored(own_time(now)).into_iter();
+        let position = |(key, at): (&String, &Position)| SourcePosition {
+            key: key.clone(),
+            seq: at.seq,
+            identity: at.identity.clone(),
+        };
+        self.tiering.pinned_entries = self.tiering.applied.entries;
+        Some(Pinned {
+            state: StreamState {
+                config: json::to_vec(config),
+                created_ns: self.stream.created.0,
+                last_seq: state.last_seq.0,
+                last_ts_ns: state.last_ts_ns,
+                consumers: consumers
+                    .map(|(name, json)| SavedConsumer { name, json })
+                    .collect(),
+                sources: self.stream.origins.iter().map(position).collect(),
+            },
+            manifest,
+            applied: self.tiering.applied,
+            time_ns: now.wall_ns,
+            last_id: self.last_id(),
+            compresses: config.compression == Compression::S2,
+            has_peers: config.num_replicas > 1,
+            messages: self.stream.store.snapshot(self.applied, Bytes::new()),
+        })
+    }
+
+    fn remove(&mut self, runs: &[Range<Seq>]) {
+        for runs in runs
+            .chunks(RANGES_MAX)
+            .filter(|_| !self.is_following())
+            .collect::<Vec<_>>()
+        {
+            let ranges = runs
+                .iter()
+                .map(|run| (run.start.0, run.end.previous().0))
+                .collect();
+            self.propose(Command::Expire { ranges }, None);
+        }
+    }
+
+    fn settled_seq(&self) -> Option<Seq> {
+        (!self.is_following() && self.is_settled()).then(|| self.stream.store.state().last_seq)
+    }
+
+    fn append(&mut self, after: Seq, messages: &[Message]) -> Result<usize, Error> {
+        if self.is_following() || !self.stream.is_incoming || self.stream.overlay.last_seq != after {
+            return Err(Error::Interrupted);
+        }
+        let mut taken = 0_usize;
+        for message in messages {
+            // The sum is costly, and changes little within a batch.
+            if (taken == 0 || self.batch.len() <= 1) && self.unapplied_bytes() >= UNAPPLIED_BYTES_MAX / 2 {
+                break;
+            }
+            self.append_saved(message)?;
+            taken = taken.saturating_add(1);
+        }
+        Ok(taken)
+    }
+
+    fn complete(&mut self, state: &StreamState, now: natterjack_tier::Now) -> Result<bool, Error> {
+        if self.is_following() || !self.stream.is_incoming {
+            return Err(Error::Interrupted);
+        }
+        if !self.is_settled() {
+            return Ok(false);
+        }
+        let last = state.last_seq.min(Seq::LIMIT.0);
+        if last > self.stream.overlay.last_seq.0 {
+            self.skip_sequences(Seq(last), state.last_ts_ns);
+        }
+        let is_missing = |consumer: &&SavedConsumer| self.consumers.lookup(&consumer.name).is_none();
+        let missing = state.consumers.iter().filter(is_missing);
+        let missing: Vec<_> = missing
+            .map(|consumer| (consumer.name.clone(), consumer.json.clone()))
+            .collect();
+        self.unpack_end(last, &missing, own_time(now))
+            .map_err(|error| Error::Other(error.description.into_owned()))?;
+        Ok(self.is_settled())
+    }
+}

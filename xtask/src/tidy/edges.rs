@@ -27,9 +27,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/cron", &["jsapi"]),
     ("crates/findings", &["jsapi"]),
     ("crates/formats", &["jsapi"]),
+    ("crates/tier", &["jsapi", "store"]),
+    ("crates/bucket", &["config", "store", "tier", "tls"]),
     (
         "crates/jetstream",
-        &["cron", "formats", "jsapi", "ordering", "store", "subject"],
+        &["cron", "formats", "jsapi", "ordering", "store", "subject", "tier"],
     ),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
@@ -75,6 +77,8 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/jetstream-server",
         &[
+            "bucket",
+            "tier",
             "findings",
             "peers",
             "broker",
@@ -95,6 +99,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "crates/server",
         &[
             "jetstream-server",
+            "bucket",
             "peers",
             "frontend",
             "mqtt-server",
@@ -120,7 +125,10 @@ const EDGES: &[(&str, &[&str])] = &[
             "changes", "client", "features", "findings", "formats", "jsapi", "auth", "config", "subject",
         ],
     ),
-    ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),
+    (
+        "crates/sim",
+        &["jsapi", "store", "jetstream", "raft", "cluster", "tier"],
+    ),
     ("xtask", &["launcher"]),
     ("tests/launcher", &[]),
     ("tests/clients/rust", &["launcher"]),
@@ -134,6 +142,7 @@ const KEPT: &[(&str, &[&str])] = &[
     (
         "tokio",
         &[
+            "crates/bucket",
             "crates/client",
             "crates/net",
             "crates/broker",

@@ -1,0 +1,256 @@
+//! What the cold reads of a server share: threads, the memory for decoded blocks, and the limit on loads.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Once, Weak};
+use std::time::{Duration, Instant};
+
+use natterjack_store::Seq;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Stream;
+use super::state::Run;
+use crate::worker::{Pool, Worker};
+
+/// Memory for decoded blocks.
+pub(super) const MEMORY_BYTES: u64 = 64 << 20;
+/// Decoded size of the loads in progress. A single larger one runs alone.
+const LOAD_BYTES: u32 = 64 << 20;
+/// Each load counts at least this much, which limits their number.
+const LOAD_BYTES_MIN: u32 = 1 << 20;
+/// The part of one queue, so that an account whose bucket hangs leaves room for others.
+const QUEUE_BYTES: u32 = LOAD_BYTES / 2;
+/// Decoded blocks are dropped after this time, so that an idle server keeps none.
+const BLOCK_EXPIRY: Duration = Duration::from_secs(30);
+/// A sequential reader counts as active for this long after a load.
+const READER_EXPIRY: Duration = Duration::from_secs(5);
+
+/// Bytes that count against [`MEMORY_BYTES`] until it is dropped.
+pub(super) struct Charge(Arc<AtomicU64>, u64);
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug)]
+struct Queue {
+    bytes: Semaphore,
+    /// Held while waiting for the server's limit, so that the queues take turns there.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// The waiting loads of one account. Small ones have their own queue, so that a get does not wait behind read-ahead.
+#[derive(Debug)]
+pub(super) struct Queues {
+    small: Queue,
+    large: Queue,
+}
+
+/// The right to run a load.
+pub(super) struct Admission<'a> {
+    _queue: Option<tokio::sync::SemaphorePermit<'a>>,
+    server: Option<OwnedSemaphorePermit>,
+}
+
+impl Admission<'_> {
+    /// Splits off the part for a block of `bytes`, to outlive the load.
+    pub(super) fn pin(&mut self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        let permit = self.server.as_mut()?;
+        permit.split(
+            usize::try_from(bytes)
+                .unwrap_or(usize::MAX)
+                .min(permit.num_permits()),
+        )
+    }
+}
+
+#[derive(Debug)]
+struct Resident {
+    stream: Weak<Stream>,
+    run: Weak<Run>,
+    seqs: Range<Seq>,
+    since: Instant,
+}
+
+impl Resident {
+    /// Drops the run's blocks. Returns whether pinned ones remain.
+    fn evict(&self) -> bool {
+        let Some(stream) = self.stream.upgrade() else {
+            return false;
+        };
+        let mut state = stream.state.lock();
+        let evicted = state.blocks.extract_if(self.seqs.clone(), |_, block| {
+            Arc::as_ptr(&block.run) == self.run.as_ptr() && block.pin.is_none()
+        });
+        evicted.for_each(drop);
+        self.run.strong_count() > 0
+    }
+}
+
+#[derive(Debug, Default)]
+struct Residents {
+    /// Oldest first. That evicts what was read before what was read ahead.
+    runs: VecDeque<Resident>,
+    has_expiry_task: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Cache {
+    pub(crate) worker: Worker,
+    /// Named at random, so that the ranges of earlier processes can be removed at leisure.
+    pub(crate) ranges_dir: PathBuf,
+    pub(super) tables_dir: PathBuf,
+    /// For decoding, and the files of ranges.
+    pub(super) decoders: Pool,
+    /// For tables and removals, whose order matters.
+    pub(super) ordered: Pool,
+    cleanup: Once,
+    loads: Arc<Semaphore>,
+    queues: Mutex<BTreeMap<String, Weak<Queues>>>,
+    used: Arc<AtomicU64>,
+    residents: Mutex<Residents>,
+    readers: Mutex<BTreeMap<u64, Instant>>,
+    next_id: AtomicU64,
+}
+
+impl Cache {
+    pub(crate) fn new(dir: &Path) -> Self {
+        Self {
+            worker: Worker::default(),
+            ranges_dir: dir.join("ranges").join(crate::random_name()),
+            tables_dir: dir.join("tables"),
+            decoders: Pool::new(2),
+            ordered: Pool::new(1),
+            cleanup: Once::new(),
+            loads: Arc::new(Semaphore::new(LOAD_BYTES as usize)),
+            queues: Mutex::default(),
+            used: Arc::default(),
+            residents: Mutex::default(),
+            readers: Mutex::default(),
+            next_id: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn spawn_in_order(self: &Arc<Self>, work: impl FnOnce() + Send + 'static) {
+        let cache = Arc::clone(self);
+        self.worker.spawn(async move { cache.ordered.run(work).await });
+    }
+
+    /// Removes the ranges that earlier processes have cached, once.
+    pub(super) fn remove_old_ranges(self: &Arc<Self>) {
+        let remove = |own: PathBuf| {
+            let all = own.parent().and_then(|parent| parent.read_dir().ok());
+            for entry in all
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter(|entry| entry.path() != own)
+            {
+                drop(std::fs::remove_dir_all(entry.path()));
+            }
+        };
+        self.cleanup.call_once(|| {
+            let own = self.ranges_dir.clone();
+            self.spawn_in_order(move || remove(own));
+        });
+    }
+
+    pub(super) fn queues(&self, account: &str) -> Arc<Queues> {
+        let mut all = self.queues.lock();
+        if let Some(queues) = all.get(account).and_then(Weak::upgrade) {
+            return queues;
+        }
+        let queue = || Queue {
+            bytes: Semaphore::new(QUEUE_BYTES as usize),
+            turn: tokio::sync::Mutex::default(),
+        };
+        let queues = Arc::new(Queues {
+            small: queue(),
+            large: queue(),
+        });
+        all.retain(|_, queues| queues.strong_count() > 0);
+        all.insert(account.to_owned(), Arc::downgrade(&queues));
+        queues
+    }
+
+    /// Waits until a load of `bytes` may run.
+    pub(super) async fn admit<'a>(&self, queues: &'a Queues, bytes: u64) -> Admission<'a> {
+        let bytes = u32::try_from(bytes)
+            .unwrap_or(u32::MAX)
+            .clamp(LOAD_BYTES_MIN, LOAD_BYTES);
+        let queue = if bytes == LOAD_BYTES_MIN {
+            &queues.small
+        } else {
+            &queues.large
+        };
+        let own = queue.bytes.acquire_many(bytes.min(QUEUE_BYTES)).await;
+        let _turn = queue.turn.lock().await;
+        Admission {
+            _queue: own.ok(),
+            server: Arc::clone(&self.loads).acquire_many_owned(bytes).await.ok(),
+        }
+    }
+
+    /// Returns the number of active sequential readers, of which `reader` is one.
+    pub(super) fn count_readers(&self, reader: u64) -> u64 {
+        let (mut readers, now) = (self.readers.lock(), Instant::now());
+        readers.retain(|_, at| now < *at + READER_EXPIRY);
+        readers.insert(reader, now);
+        readers.len() as u64
+    }
+
+    pub(super) fn charge(&self, bytes: u64) -> Charge {
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+        Charge(Arc::clone(&self.used), bytes)
+    }
+
+    /// Registers a run whose blocks are in memory, and evicts older ones to make room. Must be called on the worker,
+    /// without a stream's lock.
+    pub(super) fn add_run(self: &Arc<Self>, stream: &Arc<Stream>, run: Arc<Run>, seqs: Range<Seq>) {
+        let mut residents = self.residents.lock();
+        residents.runs.push_back(Resident {
+            stream: Arc::downgrade(stream),
+            run: Arc::downgrade(&run),
+            seqs,
+            since: Instant::now(),
+        });
+        drop(run);
+        self.evict(&mut residents.runs);
+        if !std::mem::replace(&mut residents.has_expiry_task, true) {
+            tokio::spawn(Arc::clone(self).expire());
+        }
+    }
+
+    fn evict(&self, runs: &mut VecDeque<Resident>) {
+        for _ in 0..runs.len() {
+            let is_full = self.used.load(Ordering::Relaxed) > MEMORY_BYTES;
+            let Some(oldest) = runs.pop_front_if(|run| is_full || run.since.elapsed() > BLOCK_EXPIRY) else {
+                return;
+            };
+            if oldest.evict() {
+                runs.push_back(oldest);
+            }
+        }
+    }
+
+    async fn expire(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(BLOCK_EXPIRY / 6).await;
+            let mut residents = self.residents.lock();
+            self.evict(&mut residents.runs);
+            if residents.runs.is_empty() {
+                *residents = Residents::default();
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! A tier's cache of fetched ranges, as they are in the bucket. Each is a file, a *segment*, and is verified whenever it
+//! is read, so the folder may be damaged or deleted at any time. Methods that touch files block.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::{fs, io};
+
+use natterjack_store::Seq;
+use parking_lot::Mutex;
+
+use super::{Cache, Stream};
+
+/// What a small file takes of a file system.
+const FILE_BYTES_MIN: u64 = 4096;
+
+#[derive(Debug)]
+pub(super) struct Segment {
+    id: u64,
+    stream: Weak<Stream>,
+    pub(super) seqs: Range<Seq>,
+    /// Its bytes in the object.
+    range: Range<u64>,
+    /// Its key in [`Usage::segments`].
+    last_use: AtomicU64,
+}
+
+impl Segment {
+    pub(super) fn new(stream: &Arc<Stream>, seqs: Range<Seq>, range: Range<u64>) -> Arc<Self> {
+        Arc::new(Self {
+            id: stream.tier.cache.new_id(),
+            stream: Arc::downgrade(stream),
+            seqs,
+            range,
+            last_use: AtomicU64::new(0),
+        })
+    }
+
+    fn bytes(&self) -> u64 {
+        (self.range.end - self.range.start).max(FILE_BYTES_MIN)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    capacity: u64,
+    /// Includes the files that are being written or removed.
+    used: u64,
+    /// Least recently used first.
+    segments: BTreeMap<u64, Arc<Segment>>,
+    uses: u64,
+    has_write_failed: bool,
+}
+
+impl Usage {
+    fn insert(&mut self, segment: Arc<Segment>) {
+        self.uses += 1;
+        segment.last_use.store(self.uses, Ordering::Relaxed);
+        self.segments.insert(self.uses, segment);
+    }
+
+    fn take(&mut self, segment: &Segment) -> Option<Arc<Segment>> {
+        self.segments.remove(&segment.last_use.load(Ordering::Relaxed))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Disk {
+    dir: PathBuf,
+    usage: Mutex<Usage>,
+}
+
+/// Writes a file of the cache, which need not survive a crash.
+pub(super) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    let written = fs::write(path, content).or_else(|_| {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(path, content)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(path)))
+}
+
+impl Disk {
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            usage: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn used(&self) -> u64 {
+        self.usage.lock().used
+    }
+
+    /// The space that read-ahead can count on.
+    pub(super) fn reliable_capacity(&self) -> u64 {
+        let usage = self.usage.lock();
+        if usage.has_write_failed { 0 } else { usage.capacity }
+    }
+
+    /// Sets the capacity. Any excess is removed in the background.
+    pub(crate) fn resize(self: &Arc<Self>, capacity: u64, cache: &Arc<Cache>) {
+        self.usage.lock().capacity = capacity;
+        if self.used() > capacity {
+            let disk = Arc::clone(self);
+            cache.spawn_in_order(move || _ = disk.reserve(0));
+        }
+    }
+
+    fn path(&self, segment: &Segment) -> PathBuf {
+        self.dir.join(segment.id.to_string())
+    }
+
+    /// Evicts segments until `bytes` fit. Returns whether they are reserved.
+    fn reserve(&self, bytes: u64) -> bool {
+        loop {
+            let mut usage = self.usage.lock();
+            if usage.used + bytes <= usage.capacity {
+                usage.used += bytes;
+                return true;
+            }
+            let oldest = usage.segments.values().next().cloned();
+            let Some(oldest) = oldest.filter(|_| bytes <= usage.capacity) else {
+                return false;
+            };
+            drop(usage);
+            self.remove(&oldest);
+        }
+    }
+
+    /// Returns whether the segment is stored.
+    pub(super) fn store(&self, segment: &Arc<Segment>, content: &[u8]) -> bool {
+        if !self.reserve(segment.bytes()) {
+            return false;
+        }
+        let is_written = write(&self.path(segment), content).is_ok();
+        let mut usage = self.usage.lock();
+        usage.has_write_failed = !is_written;
+        if is_written {
+            usage.insert(Arc::clone(segment));
+        } else {
+            usage.used -= segment.bytes();
+        }
+        is_written
+    }
+
+    /// Reads the object's bytes in `range`, unverified.
+    pub(super) fn read(&self, segment: &Segment, range: &Range<u64>) -> Option<Vec<u8>> {
+        let mut usage = self.usage.lock();
+        let used = usage.take(segment)?;
+        usage.insert(used);
+        drop(usage);
+        let start = segment.range.start;
+        let within = range.start.checked_sub(start)?..range.end.checked_sub(start)?;
+        crate::folder::read(&self.path(segment), Some(within)).ok()
+    }
+
+    /// Removes the segment from the disk and from its stream.
+    pub(super) fn remove(&self, segment: &Segment) {
+        if let Some(stream) = segment.stream.upgrade() {
+            let (segments, first) = (&mut stream.state.lock().segments, segment.seqs.start);
+            if segments.get(&first).is_some_and(|listed| listed.id == segment.id) {
+                segments.remove(&first);
+            }
+        }
+        if self.usage.lock().take(segment).is_some() {
+            drop(fs::remove_file(self.path(segment)));
+            self.usage.lock().used -= segment.bytes();
+        }
+    }
+}

@@ -9,6 +9,8 @@ mod cold;
 mod folder;
 mod http;
 mod s3;
+#[cfg(test)]
+mod tests;
 mod tier;
 mod worker;
 

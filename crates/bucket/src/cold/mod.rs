@@ -131,6 +131,12 @@ impl ColdReader {
         let manifest = self.0.reset();
         self.0.update_tables(manifest, None, Vec::new());
     }
+
+    /// Evicts everything from memory.
+    #[cfg(test)]
+    pub(crate) fn drop_blocks(&self) {
+        self.0.state.lock().blocks.clear();
+    }
 }
 
 impl Drop for ColdReader {

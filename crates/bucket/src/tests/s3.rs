@@ -1,0 +1,229 @@
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::thread;
+
+use natterjack_config::options::Secret;
+use natterjack_launcher::{HttpProxy, ProxyMode, Seaweed};
+use parking_lot::Mutex;
+use rustls::pki_types::PrivateKeyDer;
+
+use super::*;
+
+const EMPTY_LISTING: &str = "<ListBucketResult></ListBucketResult>";
+
+fn s3_server(endpoint: String) -> Server {
+    let url = TierUrl::parse(&format!("s3://{}/a/prefix", Seaweed::BUCKET)).unwrap();
+    let mut options = TierOptions::new("cold", url);
+    options.endpoint = Some(endpoint);
+    options.access_key_id = Some(Secret::new(Seaweed::ACCESS_KEY_ID.into()));
+    options.secret_access_key = Some(Secret::new(Seaweed::SECRET_ACCESS_KEY.into()));
+    Server::new(tempfile::tempdir().unwrap(), options)
+}
+
+fn on_port(port: u16) -> Server {
+    s3_server(format!("http://127.0.0.1:{port}"))
+}
+
+/// Returns the status and body for the head of a request.
+type Handler = dyn Fn(&str) -> (u16, String) + Send + Sync;
+
+fn answer(socket: impl Read + Write, handler: &Handler) -> io::Result<()> {
+    let (mut socket, mut head) = (BufReader::new(socket), String::new());
+    while socket.read_line(&mut head)? > 0 {
+        if head.ends_with("\r\n\r\n") {
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: "));
+            socket.read_exact(&mut vec![0; length.map_or(0, |length| length.parse().unwrap())])?;
+            let (status, body) = handler(&std::mem::take(&mut head));
+            let head = format!(
+                "HTTP/1.1 {status} X\r\nETag: \"e\"\r\nContent-Length: {}",
+                body.len()
+            );
+            socket
+                .get_mut()
+                .write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts a service on loopback, and returns its port.
+fn mock(
+    tls: Option<Arc<rustls::ServerConfig>>,
+    handler: impl Fn(&str) -> (u16, String) + Send + Sync + 'static,
+) -> u16 {
+    let (listener, handler) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(handler));
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let (handler, tls) = (Arc::clone(&handler), tls.clone());
+            thread::spawn(
+                move || match tls.map(|tls| rustls::ServerConnection::new(tls).unwrap()) {
+                    Some(tls) => answer(rustls::StreamOwned::new(tls, socket), &*handler),
+                    None => answer(socket, &*handler),
+                },
+            );
+        }
+    });
+    port
+}
+
+/// Like S3, it repeats the request in the message.
+fn error(status: u16, code: &str, head: &str) -> (u16, String) {
+    let details = format!("<Message>{head}</Message><Region>eu-west-1</Region>");
+    (status, format!("<Error><Code>{code}</Code>{details}</Error>"))
+}
+
+#[tokio::test]
+async fn only_a_missing_key_is_not_found() {
+    let next = Arc::new(Mutex::new(Vec::new()));
+    let answers = Arc::clone(&next);
+    // It panics at a retry.
+    let server = on_port(mock(None, move |head| match answers.lock().pop().unwrap() {
+        (status, "") => (status, "<html>Not here</html>".into()),
+        (status, code) => error(status, code, head),
+    }));
+    let get = async |status, code| {
+        next.lock().push((status, code));
+        let result = server.tier.get("a", None).await;
+        assert!(!format!("{result:?}").contains(Seaweed::ACCESS_KEY_ID));
+        result
+    };
+    assert_eq!(get(404, "NoSuchKey").await, Err(BucketError::NotFound));
+    for (status, code) in [
+        (404, ""),
+        (500, "InternalError"),
+        (503, "SlowDown"),
+        (502, ""),
+        (429, "Busy"),
+    ] {
+        let result = get(status, code).await;
+        assert!(format!("{result:?}").contains(&format!("answers {status}")));
+        assert_unavailable(result);
+    }
+    assert_refused(get(404, "NoSuchBucket").await, "does not exist");
+    assert_refused(get(403, "SignatureDoesNotMatch").await, "credentials");
+    assert_refused(get(301, "PermanentRedirect").await, "region eu-west-1");
+    assert_refused(get(400, "AuthorizationHeaderMalformed").await, "region eu-west-1");
+    next.lock().push((404, "NoSuchBucket"));
+    assert_refused(server.tier.delete("a").await, "does not exist");
+    assert!(!format!("{:?}", server.tiers).contains(Seaweed::SECRET_ACCESS_KEY));
+}
+
+#[tokio::test]
+async fn a_bucket_that_ignores_a_condition_is_refused() {
+    for honoured in ["neither", "if-match", "if-none-match"] {
+        let methods = Arc::new(Mutex::new(String::new()));
+        let seen = Arc::clone(&methods);
+        let server = on_port(mock(None, move |head| {
+            seen.lock().push_str(&head[..1]);
+            match seen.lock().matches('P').count() {
+                0 => (200, EMPTY_LISTING.into()),
+                3.. if head.contains(&format!("\n{honoured}: ")) => error(412, "PreconditionFailed", head),
+                _ => (200, "2".into()),
+            }
+        }));
+        assert_refused(server.tier.check().await, "does not honour conditional writes");
+        assert!(methods.lock().ends_with('D'), "the probe is deleted");
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_hangs_ends() {
+    let proxy = HttpProxy::start(mock(None, |_| (200, "x".into())), Duration::ZERO).unwrap();
+    let server = on_port(proxy.port());
+    for mode in [ProxyMode::Hang, ProxyMode::Refuse] {
+        server.tier.get("a", None).await.unwrap();
+        proxy.set_mode(mode);
+        let started = Instant::now();
+        assert_unavailable(server.tier.get("a", None).await);
+        assert!(started.elapsed() < Duration::from_secs(5));
+        proxy.set_mode(ProxyMode::Forward);
+    }
+    assert_eq!(proxy.take_traffic().count("GET"), 2);
+}
+
+#[tokio::test]
+#[ignore = "slow: waits for the deadline of an upload"]
+async fn an_upload_ends_only_without_progress() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = on_port(listener.local_addr().unwrap().port());
+    let slow_then_silent = thread::spawn(move || {
+        let (mut socket, started) = (listener.accept().unwrap().0, Instant::now());
+        while started.elapsed() < Duration::from_secs(5) {
+            socket.read_exact(&mut vec![0; 256 << 10]).unwrap();
+            thread::sleep(Duration::from_millis(200));
+        }
+        socket
+    });
+    let started = Instant::now();
+    assert_unavailable(
+        server
+            .tier
+            .put("a", vec![0; 64 << 20].into(), Condition::Always)
+            .await,
+    );
+    assert!(
+        (24..60).contains(&started.elapsed().as_secs()),
+        "{:?}",
+        started.elapsed()
+    );
+    slow_then_silent.join().unwrap();
+}
+
+#[tokio::test]
+async fn a_certificate_must_be_trusted() {
+    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (own, provider) = (generate(), rustls::crypto::aws_lc_rs::default_provider());
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let tls = rustls::ServerConfig::builder_with_provider(Arc::new(provider));
+    let tls = tls
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
+    let tls = tls.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+    let port = mock(Some(Arc::new(tls)), |_| (200, EMPTY_LISTING.into()));
+    let server = s3_server(format!("https://127.0.0.1:{port}"));
+    assert_refused(server.tier.check().await, "is not trusted");
+    let path = server.dir.path().join("ca.pem");
+    server.reload(|options| (options.ca_file, options.read_only) = (path.to_str().map(Into::into), true));
+    assert_refused(server.tier.check().await, "ca.pem");
+    std::fs::write(&path, generate().cert.pem()).unwrap();
+    assert_refused(server.tier.check().await, "is not trusted");
+    std::fs::write(&path, own.cert.pem()).unwrap();
+    server.tier.check().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS"]
+async fn seaweedfs_is_a_bucket() {
+    let weed = Seaweed::start().unwrap();
+    let proxy = HttpProxy::start(weed.port(), Duration::ZERO).unwrap();
+    let server = on_port(proxy.port());
+    check_contract(&server.tier).await;
+
+    let stream = cold::Stream::new(&server, &[(16_000, 1000); 8]).await;
+    proxy.set_delay(Duration::from_millis(30));
+    proxy.take_traffic();
+    stream.check(70_000).await;
+    assert_eq!(proxy.take_traffic().total(), 1);
+    proxy.set_mode(ProxyMode::Hang);
+    tokio::join!(stream.check(1), async {
+        until("the problem shows", || stream.reader.problem().is_some()).await;
+        proxy.set_mode(ProxyMode::Forward);
+    });
+    let started = Instant::now();
+    stream.replay(1..128_001, 1).await;
+    let traffic = proxy.take_traffic();
+    println!("replayed in {:?}: {traffic:?}", started.elapsed());
+    assert!(traffic.total() < 40, "{traffic:?}");
+
+    server.reload(|options| options.url = TierUrl::parse("s3://missing").unwrap());
+    assert_refused(server.tier.check().await, "does not exist");
+    assert_refused(server.tier.get("a", None).await, "does not exist");
+    server.reload(|options| options.url = TierUrl::parse("s3://archive").unwrap());
+    assert_eq!(server.tier.list("").await.unwrap().folders, ["a"]);
+    server.reload(|options| options.secret_access_key = Some(Secret::new("wrong".into())));
+    assert_refused(server.tier.check().await, "credentials");
+}

@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use natterjack_jetstream::{Now, StreamGroup};
+use natterjack_store::stubs::{self, Packer};
 use natterjack_store::{
     Batch, BatchBuilder, Committed, EntryBody, IgnoreRemoved, Limits, LogIndex, MsgStore, NewRecord, Purge,
     Seq, Snapshot, seeded,
@@ -30,7 +31,8 @@ use crate::member::AppliedState;
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::stream::{PIECE_BYTES, Piece, take_over, whole};
 
-/// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size.
+/// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size. Stubs count with their size
+/// in the receiver's memory.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// The part of a snapshot that precedes the messages.
@@ -73,10 +75,10 @@ pub struct Run {
     /// Sequence of the first message.
     #[prost(uint64, tag = "1")]
     pub first: u64,
-    /// Number of messages.
+    /// Number of messages; 0 if the run has only stubs of offloaded messages.
     #[prost(uint32, tag = "2")]
     pub count: u32,
-    /// The encoded message records.
+    /// The encoded message records, or a compact listing of the stubs, which may have gaps.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
 }
@@ -132,7 +134,7 @@ pub fn pin(group: &mut StreamGroup, applied_state: &AppliedState, have: Seq) -> 
 #[must_use]
 pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
     let (mut chunk, mut batch, mut bytes) = (Chunk::default(), BatchBuilder::default(), 0);
-    let mut next_seq = Seq(0);
+    let (mut next_seq, mut stubs) = (Seq(0), None::<(Seq, Packer)>);
     snapshot.scan(from, &mut |seq, message| {
         if bytes >= CHUNK_BYTES {
             chunk.next = seq.0;
@@ -142,9 +144,17 @@ pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
             return ControlFlow::Continue(());
         };
         let record = message.record();
-        if seq != next_seq && !batch.is_empty() {
+        if (seq != next_seq || record.is_stub()) && !batch.is_empty() {
             chunk.runs.push(run(batch.finish()));
         }
+        if record.is_stub() {
+            let (_, packer) = stubs.get_or_insert_with(|| (seq, Packer::default()));
+            let before = packer.unpacked_bytes();
+            packer.push(record);
+            bytes += packer.unpacked_bytes() - before;
+            return ControlFlow::Continue(());
+        }
+        chunk.runs.extend(stubs.take().map(run_of_stubs));
         let before = batch.bytes();
         batch.push(&NewRecord {
             seq,
@@ -162,7 +172,17 @@ pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
     if !batch.is_empty() {
         chunk.runs.push(run(batch.finish()));
     }
+    chunk.runs.extend(stubs.map(run_of_stubs));
     chunk
+}
+
+/// Earlier versions refuse such a run, since its count does not match.
+fn run_of_stubs((first, mut packer): (Seq, Packer)) -> Run {
+    Run {
+        first: first.0,
+        count: 0,
+        records: packer.finish().into(),
+    }
 }
 
 fn run(batch: Batch) -> Run {
@@ -205,7 +225,7 @@ pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
         for seq in &damaged[from..to] {
             store.remove(*seq, false, &mut IgnoreRemoved);
         }
-        while let Some(seq) = store.next(&all, Seq(run[0])).map(|message| message.seq()) {
+        while let Some(seq) = store.next_meta(&all, Seq(run[0])).map(|message| message.seq()) {
             if seq.0 >= end {
                 break;
             }
@@ -220,14 +240,18 @@ pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
 /// When a received message is corrupt.
 pub fn add(store: &mut dyn MsgStore, runs: Vec<Run>, at: LogIndex) -> Result<(), String> {
     for run in runs {
-        let first = Seq(run.first);
-        let batch =
-            Batch::received(run.records, first, run.count).ok_or("a message in the snapshot is corrupt")?;
-        if first > store.state().last_seq.next() {
-            store.skip_to(first.previous(), 0);
+        let batches = if run.count == 0 {
+            stubs::unpack_batches(&run.records)
+        } else {
+            Batch::received(run.records, Seq(run.first), run.count).map(|batch| vec![batch])
+        };
+        for batch in batches.ok_or("a message in the snapshot is corrupt")? {
+            if batch.base_seq > store.state().last_seq.next() {
+                store.skip_to(batch.base_seq.previous(), 0);
+            }
+            let body = EntryBody::Messages(batch);
+            store.append(&Committed { index: at, body }, &mut IgnoreRemoved);
         }
-        let body = EntryBody::Messages(batch);
-        store.append(&Committed { index: at, body }, &mut IgnoreRemoved);
     }
     Ok(())
 }
@@ -289,6 +313,27 @@ mod tests {
         trim(copy.as_mut(), &head, Seq(0));
         copy.skip_to(Seq(head.last_seq), head.last_ts_ns);
         assert_eq!(copy.state(), store_state);
+        store.shutdown();
+    }
+
+    #[test]
+    fn offloaded_messages_are_sent_as_stubs() {
+        let folder = tempfile::tempdir().unwrap();
+        let (store, [mut messages, mut copy]) = streams(folder.path(), &[7; 1024]);
+        messages.remove(Seq(7), false, &mut IgnoreRemoved);
+        messages.offload(Seq(20));
+        for second in 1..10 {
+            messages.upkeep(second * 1_000_000_000);
+            store.flush();
+        }
+        let snapshot = messages.snapshot(LogIndex(20), Bytes::new());
+        let mut chunk = read(&snapshot, Seq(1));
+        assert!(chunk.encoded_len() < 1024 + 200, "{}", chunk.encoded_len());
+        add(copy.as_mut(), chunk.runs.clone(), LogIndex(20)).unwrap();
+        assert_eq!((copy.state(), copy.first_local()), (messages.state(), Seq(20)));
+        assert_eq!(copy.local_bytes(), messages.local_bytes());
+        chunk.runs[0].records.truncate(2);
+        assert!(add(copy.as_mut(), chunk.runs, LogIndex(20)).is_err());
         store.shutdown();
     }
 

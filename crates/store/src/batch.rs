@@ -43,6 +43,16 @@ impl Batch {
         }
     }
 
+    /// Wraps records that were just encoded.
+    pub(crate) const fn trusted(body: Bytes, base_seq: Seq, count: u32) -> Self {
+        Self {
+            body,
+            base_seq,
+            count,
+            is_verified: true,
+        }
+    }
+
     /// Verifies records from another server. Returns `None` unless `body` is exactly `count` intact records with
     /// consecutive sequences from `base_seq`.
     #[must_use]

@@ -5,6 +5,7 @@
 
 use std::fmt::Debug;
 
+use crate::damage::Damage;
 use crate::ids::Seq;
 use crate::record::{Message, RecordView};
 
@@ -21,6 +22,23 @@ pub trait ColdSource: Debug + Send + Sync {
     /// Returns message `seq` if it is at hand. Otherwise starts to fetch it, and wakes the stream's owner afterwards.
     /// Never waits for the network.
     fn get(&self, seq: Seq) -> Option<Message>;
+}
+
+/// Asks `source` for the message that `stub` stands for. Any other message is refused.
+pub(crate) fn fetch(
+    source: Option<&dyn ColdSource>,
+    stub: RecordView<'_>,
+    damage: &Damage,
+) -> Result<Message, Cold> {
+    let seq = stub.seq();
+    let message = source.and_then(|source| source.get(seq)).ok_or(Cold { seq })?;
+    if message.is_stub() || !message.view().has_facts_of(stub) {
+        damage.warn(format!(
+            "the tier has another message than the offloaded message {seq}"
+        ));
+        return Err(Cold { seq });
+    }
+    Ok(message)
 }
 
 /// What is known about a message without its body.

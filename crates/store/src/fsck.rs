@@ -22,7 +22,7 @@ use crate::identity::strays::describe;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::recover;
 use crate::journal::recover::replay::{RecoveredEntry, gaps};
-use crate::log::{Checkpoint, Copies, SegmentEntry};
+use crate::log::{Checkpoint, Copies};
 use crate::memory::MemoryBudget;
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
@@ -49,7 +49,7 @@ pub struct Report {
     pub damage: Vec<String>,
     /// Descriptions of repairs.
     pub repaired: Vec<String>,
-    /// Descriptions of files quarantined after earlier damage. They do not count as damage.
+    /// Descriptions of files quarantined after earlier damage, and of offloaded messages. They do not count as damage.
     pub aside: Vec<String>,
 }
 
@@ -282,8 +282,14 @@ fn check_stream(
         );
         report.damage.push(text);
     }
+    if let Some(last) = checkpoint.stubs.last() {
+        let text = "may be offloaded to the stream's tier; those that are offloaded are not exported";
+        report
+            .aside
+            .push(format!("{}: messages up to {last} {text}", dir.display()));
+    }
     for entry in &checkpoint.segments {
-        let mut segment = segment_from_entry(entry);
+        let mut segment = entry.segment();
         if segment.live() == 0 {
             continue;
         }
@@ -332,15 +338,6 @@ fn damaged_runs(
     let folder = RunFolder::new(disk, dir, MemoryBudget::new(0), pool.vault.clone());
     let indexes = checkpoint.indexes.as_ref();
     indexes.map_or_else(Vec::new, |indexes| indexes.subjects.check(&folder))
-}
-
-/// Builds a segment from its checkpoint entry, without its data.
-fn segment_from_entry(entry: &SegmentEntry) -> Segment {
-    let mut segment = Segment::new(entry.id());
-    segment.slots = usize::try_from(entry.slots).unwrap_or(0);
-    segment.len = entry.len;
-    segment.deleted = entry.deleted.clone();
-    segment
 }
 
 /// Finds a segment's records by scanning its data, ignoring its index.

@@ -146,25 +146,6 @@ pub(crate) const fn stub_stride(subject_len: usize) -> usize {
     padded(FIXED_BYTES + subject_len + size_of::<BodySize>())
 }
 
-/// Like [`encode`], for a stub.
-pub(crate) fn encode_stub(
-    seq: Seq,
-    ts_ns: i64,
-    subject: &[u8],
-    size: BodySize,
-    out: &mut Vec<u8>,
-) -> Option<usize> {
-    let stub = NewRecord {
-        seq,
-        ts_ns,
-        subject,
-        payload: &size.0.to_le_bytes(),
-        flags: flags::STUB,
-        ..NewRecord::default()
-    };
-    encode(&stub, out)
-}
-
 /// A record read back: a view of its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordView<'a> {
@@ -244,6 +225,21 @@ impl<'a> RecordView<'a> {
         }
         let len = u32::try_from(self.headers().len() + self.payload().len()).unwrap_or(0);
         BodySize(len << 1 | u32::from(!self.headers().is_empty()))
+    }
+
+    /// Size of the headers and payload that a stub stands for, bytes; 0 for a full message.
+    pub(crate) fn offloaded_bytes(self) -> u64 {
+        if self.is_stub() {
+            self.body_size().len() as u64
+        } else {
+            0
+        }
+    }
+
+    /// Whether both records have the same facts that a stub keeps.
+    pub(crate) fn has_facts_of(self, other: RecordView<'_>) -> bool {
+        (self.seq(), self.ts_ns(), self.body_size()) == (other.seq(), other.ts_ns(), other.body_size())
+            && self.subject() == other.subject()
     }
 
     /// Size of the message as nats-server counts it; for a stub, of the message that it stands for.

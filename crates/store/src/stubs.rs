@@ -14,8 +14,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::batch::Batch;
 use crate::ids::Seq;
-use crate::record::{self, BodySize, Message, RecordView};
+use crate::record::{self, BodySize, Message, NewRecord, RecordView, flags};
 
 /// Maximum size of the stub records of one listing, bytes. A stub is at most 8 bytes larger than its message's record.
 pub const UNPACKED_BYTES_MAX: usize = 256 << 20;
@@ -34,19 +35,20 @@ pub struct Packer {
 impl Packer {
     /// Adds a full record or a stub. Sequences must ascend from 1 or later.
     pub fn push(&mut self, record: RecordView<'_>) {
-        let gap = record.seq().0.wrapping_sub(self.last_seq).wrapping_sub(1);
-        put(
-            &mut self.out,
-            u64::from(record.body_size().0) << 1 | u64::from(gap != 0),
-        );
+        self.push_parts(record.seq(), record.ts_ns(), record.subject(), record.body_size());
+    }
+
+    pub(crate) fn push_parts(&mut self, seq: Seq, ts_ns: i64, subject: &[u8], size: BodySize) {
+        let gap = seq.0.wrapping_sub(self.last_seq).wrapping_sub(1);
+        put(&mut self.out, u64::from(size.0) << 1 | u64::from(gap != 0));
         if gap != 0 {
             put(&mut self.out, gap);
         }
-        let elapsed = record.ts_ns().wrapping_sub(self.last_ts_ns);
+        let elapsed = ts_ns.wrapping_sub(self.last_ts_ns);
         put(&mut self.out, (elapsed << 1 ^ elapsed >> 63).cast_unsigned());
-        (self.last_seq, self.last_ts_ns) = (record.seq().0, record.ts_ns());
-        self.push_subject(record.subject());
-        self.unpacked_bytes += record::stub_stride(record.subject().len());
+        (self.last_seq, self.last_ts_ns) = (seq.0, ts_ns);
+        self.push_subject(subject);
+        self.unpacked_bytes += record::stub_stride(subject.len());
     }
 
     fn push_subject(&mut self, subject: &[u8]) {
@@ -84,21 +86,70 @@ impl Packer {
 /// Returns the stubs of a listing, or `None` if it is malformed or exceeds [`UNPACKED_BYTES_MAX`].
 #[must_use]
 pub fn unpack(listing: &[u8]) -> Option<Vec<Message>> {
-    let mut records = Vec::new();
-    expand(listing, &mut records)?;
-    let records = Bytes::from(records);
+    let records = expand(listing)?;
     let stubs = record::iterate_by(&records, RecordView::frame)
         .map(|(at, stub)| Message::trusted(records.slice(at..at + stub.stride())));
     Some(stubs.collect())
 }
 
-/// Appends the stub records of a listing to `out`.
-pub(crate) fn expand(mut listing: &[u8], out: &mut Vec<u8>) -> Option<()> {
+/// Like [`unpack`], with one batch for each run of consecutive sequences.
+#[must_use]
+pub fn unpack_batches(listing: &[u8]) -> Option<Vec<Batch>> {
+    let records = expand(listing)?;
+    let (mut batches, mut start, mut count) = (Vec::new(), 0, 0);
+    let mut stubs = record::iterate_by(&records, RecordView::frame).peekable();
+    while let Some((at, stub)) = stubs.next() {
+        count += 1;
+        if stubs
+            .peek()
+            .is_none_or(|(_, next)| next.seq().0 - 1 != stub.seq().0)
+        {
+            let (end, base) = (at + stub.stride(), Seq(stub.seq().0 - u64::from(count - 1)));
+            batches.push(Batch::trusted(records.slice(start..end), base, count));
+            (start, count) = (end, 0);
+        }
+    }
+    Some(batches)
+}
+
+fn expand(listing: &[u8]) -> Option<Bytes> {
+    let mut records = Vec::new();
+    each(listing, |stub| stub.encode(&mut records))?;
+    Some(records.into())
+}
+
+/// An entry of a listing.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stub<'a> {
+    pub(crate) seq: Seq,
+    pub(crate) ts_ns: i64,
+    pub(crate) subject: &'a [u8],
+    /// Number of the subject, from 0 in order of appearance.
+    pub(crate) number: usize,
+    pub(crate) size: BodySize,
+}
+
+impl Stub<'_> {
+    /// Appends the stub's record to `out`.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let stub = NewRecord {
+            seq: self.seq,
+            ts_ns: self.ts_ns,
+            subject: self.subject,
+            payload: &self.size.0.to_le_bytes(),
+            flags: flags::STUB,
+            ..NewRecord::default()
+        };
+        // The length of the subject was checked.
+        let _stride = record::encode(&stub, out);
+    }
+}
+
+/// Calls `visit` with the entries of a listing. Returns `None` once it is malformed or exceeds [`UNPACKED_BYTES_MAX`].
+pub(crate) fn each(mut listing: &[u8], mut visit: impl FnMut(Stub<'_>)) -> Option<()> {
     let input = &mut listing;
-    let start = out.len();
-    // Where `out` has the text of each subject.
-    let mut subjects: Vec<Range<usize>> = Vec::new();
-    let (mut seq, mut ts_ns, mut subject) = (0_u64, 0_i64, Vec::new());
+    let (mut texts, mut subjects) = (Vec::new(), Vec::<Range<usize>>::new());
+    let (mut seq, mut ts_ns, mut bytes_left) = (0_u64, 0_i64, UNPACKED_BYTES_MAX);
     while !input.is_empty() {
         let head = take(input)?;
         let size = BodySize::check(u32::try_from(head >> 1).ok()?)?;
@@ -106,21 +157,26 @@ pub(crate) fn expand(mut listing: &[u8], out: &mut Vec<u8>) -> Option<()> {
         seq = seq.checked_add(gap)?.checked_add(1)?;
         let elapsed = take(input)?;
         ts_ns = ts_ns.wrapping_add((elapsed >> 1).cast_signed() ^ -(elapsed & 1).cast_signed());
-        subject.clear();
-        if let Some(number) = take_len(input)?.checked_sub(1) {
-            subject.extend_from_slice(&out[subjects.get(number)?.clone()]);
-        } else {
-            let previous = &out[subjects.last().cloned().unwrap_or_default()];
-            subject.extend_from_slice(previous.get(..take_len(input)?)?);
+        let known = take_len(input)?.checked_sub(1);
+        if known.is_none() {
+            let (previous, at) = (subjects.last().cloned().unwrap_or_default(), texts.len());
+            let shared = take_len(input).filter(|shared| *shared <= previous.len())?;
+            texts.extend_from_within(previous.start..previous.start + shared);
             let suffix = take_len(input)?;
-            subject.extend_from_slice(input.split_off(..suffix)?);
-            let at = out.len() + record::FIXED_BYTES;
-            subjects.push(at..at + subject.len());
+            texts.extend_from_slice(input.split_off(..suffix)?);
+            u16::try_from(texts.len() - at).ok()?;
+            subjects.push(at..texts.len());
         }
-        record::encode_stub(Seq(seq), ts_ns, &subject, size, out)?;
-        if out.len() - start > UNPACKED_BYTES_MAX {
-            return None;
-        }
+        let number = known.unwrap_or_else(|| subjects.len() - 1);
+        let subject = &texts[subjects.get(number)?.clone()];
+        bytes_left = bytes_left.checked_sub(record::stub_stride(subject.len()))?;
+        visit(Stub {
+            seq: Seq(seq),
+            ts_ns,
+            subject,
+            number,
+            size,
+        });
     }
     Some(())
 }
@@ -155,7 +211,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::record::{NewRecord, flags};
 
     fn pack<'a>(records: impl Iterator<Item = RecordView<'a>>) -> Vec<u8> {
         let mut packer = Packer::default();
@@ -191,6 +246,9 @@ mod tests {
                 prop_assert_eq!((stub.flags(), stub.seq(), stub.ts_ns()), (flags::STUB, full.seq(), full.ts_ns()));
                 prop_assert_eq!((stub.subject(), stub.body_size()), (full.subject(), full.body_size()));
             }
+            let batches = unpack_batches(&listing).unwrap();
+            prop_assert!(batches.iter().all(|b| Batch::received(b.body.clone(), b.base_seq, b.count).is_some()));
+            prop_assert_eq!(&pack(batches.iter().flat_map(Batch::records).map(|(_, stub)| stub)), &listing);
             prop_assert_eq!(pack(stubs.iter().map(Message::view)), listing);
         }
 

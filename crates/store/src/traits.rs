@@ -349,14 +349,16 @@ pub trait MsgStore: Send + Debug {
     fn verify_soon(&mut self, _now_ns: i64) {}
     /// Sequences of damaged messages, at most `max` of them.
     fn lost(&self, max: usize) -> Vec<Seq>;
-    /// Replaces damaged messages with the intact `copies` that another replica has, in the background. Returns `false` if
-    /// one of them has no place in the store.
+    /// Replaces damaged messages with the intact `copies` that another replica has, in the background. A copy may be a
+    /// stub. Full copies also replace stubs, unless they are before the boundary of [`Self::offload`]. Returns `false` if
+    /// one of them has no place in the store, or differs from its stub.
     #[doc(hidden)]
     fn restore(&mut self, _copies: &[crate::Batch]) -> bool {
         false
     }
 
-    /// Whether messages are waiting to be [restored](Self::restore).
+    /// Whether messages are waiting to be [restored](Self::restore). Those that replace stubs wait until a checkpoint
+    /// has made them durable.
     #[doc(hidden)]
     fn is_restoring(&self) -> bool {
         false

@@ -179,6 +179,11 @@ impl Worker {
         let _already_set = self.notifier.0.set(wake);
     }
 
+    /// Asks the owner for upkeep, as if a job had ended.
+    pub(crate) fn wake(&self) {
+        self.notifier.0.get().inspect(|wake| wake());
+    }
+
     /// Whether a job was ever submitted through this handle.
     pub(crate) fn was_used(&self) -> bool {
         self.was_used.load(Ordering::Relaxed)

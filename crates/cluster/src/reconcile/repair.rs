@@ -2,6 +2,7 @@
 //!
 //! The replica asks all peers for the damaged messages, and keeps serving and voting meanwhile. A peer supplies whatever it
 //! has, even if it is damaged elsewhere. Messages that are damaged on all replicas stay marked as lost, and are announced.
+//! For an offloaded message, the peer supplies its stub, so a repair never waits for a tier.
 //!
 //! Only a replica whose state differs from its peers' needs a [snapshot](super::snapshots).
 

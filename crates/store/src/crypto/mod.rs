@@ -27,13 +27,15 @@ const ENCRYPTED_MAGIC: [u8; 8] = *b"NJSEAL01";
 
 /// The same for a later format of the content, so that earlier versions refuse it instead of taking it for damage.
 const LATER_ENCRYPTED_MAGIC: [u8; 8] = *b"NJSEAL02";
+/// The same for the checkpoint of a stream with stubs.
+const STUBS_ENCRYPTED_MAGIC: [u8; 8] = *b"NJSEAL03";
 
 /// First bytes of an encrypted file whose content has the format `magic`.
 fn encrypted_magic(magic: [u8; 8]) -> [u8; 8] {
-    if magic == crate::log::BITMAPS_MAGIC {
-        LATER_ENCRYPTED_MAGIC
-    } else {
-        ENCRYPTED_MAGIC
+    match magic {
+        crate::log::BITMAPS_MAGIC => LATER_ENCRYPTED_MAGIC,
+        crate::log::STUBS_MAGIC => STUBS_ENCRYPTED_MAGIC,
+        _ => ENCRYPTED_MAGIC,
     }
 }
 
@@ -153,7 +155,9 @@ pub(crate) fn reject_unknown_format(magic: [u8; 8], path: &Path, file: &[u8]) ->
 
 /// Whether a small file is encrypted, by its first bytes.
 pub(crate) fn is_encrypted(file: &[u8]) -> bool {
-    file.starts_with(&ENCRYPTED_MAGIC) || file.starts_with(&LATER_ENCRYPTED_MAGIC)
+    [ENCRYPTED_MAGIC, LATER_ENCRYPTED_MAGIC, STUBS_ENCRYPTED_MAGIC]
+        .iter()
+        .any(|magic| file.starts_with(magic))
 }
 
 #[cfg(test)]

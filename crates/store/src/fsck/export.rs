@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{find_records, list_group_dirs, pool, quarantined, segment_from_entry};
+use super::{find_records, list_group_dirs, pool, quarantined};
 use crate::batch::EntryBody;
 use crate::crypto::Encryption;
 use crate::damage;
@@ -44,7 +44,8 @@ pub enum Content<'a> {
 
 /// Passes every group's state, messages and commands to `each`: first groups without messages, then streams by id, then
 /// quarantined streams. Damaged data is left out; [`super::check`] describes it. Messages deleted after the last
-/// checkpoint are included, since only the owner understands commands.
+/// checkpoint are included, since only the owner understands commands. Offloaded messages are left out, since the store
+/// has neither their headers nor their payloads.
 ///
 /// # Errors
 /// When there is no store, the disk cannot be read, the key is missing or wrong, or `each` fails.
@@ -158,7 +159,7 @@ impl<'a> Exporter<'a> {
 
     fn message(&mut self, record: RecordView<'_>) -> io::Result<()> {
         let is_placeholder = record.flags() & (flags::SKIP | flags::LOST) != 0;
-        if is_placeholder || record.seq() <= self.last {
+        if is_placeholder || record.is_stub() || record.seq() <= self.last {
             return Ok(());
         }
         self.last = record.seq();
@@ -175,7 +176,7 @@ impl<'a> Exporter<'a> {
         self.applied = checkpoint.applied;
         self.emit(Content::State(&checkpoint.owner))?;
         for entry in &checkpoint.segments {
-            let mut segment = segment_from_entry(entry);
+            let mut segment = entry.segment();
             let [path, _] = segment.paths(dir);
             let stored = read_file(disk, &path).or_else(|_| read_file(disk, &damage::quarantine_path(&path)));
             let Ok(data) = stored else { continue };

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Report, find_records, segment_from_entry};
+use super::{Report, find_records};
 use crate::damage::quarantine_path;
 use crate::disk::{Disk, read_file};
 use crate::ids::Seq;
@@ -23,7 +23,7 @@ pub(super) fn restore_segments(
 ) -> io::Result<bool> {
     let mut any = false;
     for entry in &checkpoint.segments {
-        let mut segment = segment_from_entry(entry);
+        let mut segment = entry.segment();
         let [path, _] = segment.paths(dir);
         let quarantined = quarantine_path(&path);
         if segment.live() == 0

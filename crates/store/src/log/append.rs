@@ -74,6 +74,9 @@ impl StreamLog {
             return;
         }
         let accounted = self.accounted(record);
+        if record.is_stub() {
+            self.add_stub(record);
+        }
         if self.state.msgs == 0 {
             self.state.first_seq = seq;
             self.state.first_ts_ns = record.ts_ns();

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use super::drain::RETRY_NS;
 use super::drain::link::scrub_before_release;
 use super::open::rebuild::SavedIndexes;
+use super::stubs::SeqRanges;
 use super::upkeep::reclaim::Reclaim;
 use super::upkeep::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
@@ -44,6 +45,8 @@ use crate::worker::Priority;
 const MAGIC: [u8; 8] = *b"NJCKPT01";
 /// The magic if the deleted slots of a segment are a bitmap.
 pub(crate) const BITMAPS_MAGIC: [u8; 8] = *b"NJCKPT02";
+/// The magic if the stream has stubs, which earlier versions would serve as messages.
+pub(crate) const STUBS_MAGIC: [u8; 8] = *b"NJCKPT03";
 /// The two copies.
 const NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 
@@ -58,11 +61,24 @@ pub(crate) struct SegmentEntry {
     pub(crate) slots: u64,
     pub(crate) len: u64,
     pub(crate) live_bytes: u64,
+    pub(crate) offloaded_bytes: u64,
     pub(crate) sealed: bool,
     pub(crate) deleted: SlotSet,
 }
 
 impl SegmentEntry {
+    /// Returns the segment without its data.
+    pub(crate) fn segment(&self) -> Segment {
+        let mut segment = Segment::new(self.id());
+        segment.slots = usize::try_from(self.slots).unwrap_or(0);
+        segment.len = self.len;
+        segment.live_bytes = self.live_bytes;
+        segment.offloaded_bytes = self.offloaded_bytes;
+        segment.sealed = true;
+        segment.deleted = self.deleted.clone();
+        segment
+    }
+
     pub(crate) const fn id(&self) -> SegmentId {
         SegmentId {
             base: self.base,
@@ -107,6 +123,7 @@ pub(crate) struct Checkpoint {
     pub(crate) last_seq: Seq,
     pub(crate) last_ts_ns: i64,
     pub(crate) segments: Vec<SegmentEntry>,
+    pub(crate) stubs: SeqRanges,
     pub(crate) lost: Vec<Seq>,
     pub(crate) erase: Vec<Erase>,
     /// Deleted messages that are still to be overwritten in the journal.
@@ -116,7 +133,13 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     fn encode(&self, vault: Option<&Vault>, dir: &Path) -> io::Result<Vec<u8>> {
-        let has_bitmaps = self.segments.iter().any(|s| s.deleted.prefers_bitmap());
+        let magic = if !self.stubs.is_empty() {
+            STUBS_MAGIC
+        } else if self.segments.iter().any(|s| s.deleted.prefers_bitmap()) {
+            BITMAPS_MAGIC
+        } else {
+            MAGIC
+        };
         let mut out = Encoder::default();
         out.u64(self.applied.0);
         out.bytes(&self.label);
@@ -134,7 +157,11 @@ impl Checkpoint {
             out.u64(s.len);
             out.u64(s.live_bytes);
             out.u8(u8::from(s.sealed));
-            s.deleted.encode(&mut out, has_bitmaps);
+            s.deleted.encode(&mut out, magic != MAGIC);
+        }
+        if magic == STUBS_MAGIC {
+            self.segments.iter().for_each(|s| out.u64(s.offloaded_bytes));
+            self.stubs.encode(&mut out);
         }
         out.len(self.lost.len());
         for seq in &self.lost {
@@ -154,22 +181,12 @@ impl Checkpoint {
         if let Some(learnt) = &self.indexes {
             learnt.encode(&mut out);
         }
-        crypto::encode_file(
-            vault,
-            if has_bitmaps { BITMAPS_MAGIC } else { MAGIC },
-            &dir.join(NAMES[0]),
-            &out.0,
-        )
+        crypto::encode_file(vault, magic, &dir.join(NAMES[0]), &out.0)
     }
 
     fn decode(vault: Option<&Vault>, path: &Path, file: &Bytes) -> Option<Self> {
-        let decode = |magic| {
-            Some((
-                crypto::decode_file(vault, magic, path, file)?,
-                magic == BITMAPS_MAGIC,
-            ))
-        };
-        let (content, has_bitmaps) = decode(MAGIC).or_else(|| decode(BITMAPS_MAGIC))?;
+        let decode = |magic| Some((crypto::decode_file(vault, magic, path, file)?, magic));
+        let (content, magic) = [MAGIC, BITMAPS_MAGIC, STUBS_MAGIC].into_iter().find_map(decode)?;
         let mut fields = Decoder(&content);
         let mut checkpoint = Self {
             applied: LogIndex(fields.u64()?),
@@ -190,8 +207,15 @@ impl Checkpoint {
                 len: fields.u64()?,
                 live_bytes: fields.u64()?,
                 sealed: fields.u8()? != 0,
-                deleted: SlotSet::decode(&mut fields, has_bitmaps)?,
+                deleted: SlotSet::decode(&mut fields, magic != MAGIC)?,
+                offloaded_bytes: 0,
             });
+        }
+        if magic == STUBS_MAGIC {
+            for segment in &mut checkpoint.segments {
+                segment.offloaded_bytes = fields.u64()?;
+            }
+            checkpoint.stubs = SeqRanges::decode(&mut fields)?;
         }
         for _ in 0..fields.count()? {
             checkpoint.lost.push(Seq(fields.u64()?));
@@ -246,7 +270,8 @@ impl Checkpoint {
             copies.unencrypted |= !crypto::is_encrypted(file);
             let Some(found) = Self::decode(vault, &original_dir.join(name), file) else {
                 crypto::reject_unknown_format(MAGIC, &path, file)
-                    .or_else(|_| crypto::reject_unknown_format(BITMAPS_MAGIC, &path, file))?;
+                    .or_else(|_| crypto::reject_unknown_format(BITMAPS_MAGIC, &path, file))
+                    .or_else(|_| crypto::reject_unknown_format(STUBS_MAGIC, &path, file))?;
                 copies.damaged.push(path);
                 continue;
             };
@@ -289,11 +314,8 @@ impl StreamLog {
         self.assign_tail();
         self.jobs.removed_at_checkpoint = std::mem::take(&mut self.jobs.removed);
         let capture = self.capture_indexes(changed);
-        self.jobs.garbage_at_checkpoint = self.jobs.garbage.len();
-        self.jobs.truncations_at_checkpoint = self.jobs.truncations;
-        self.jobs.erase_at_checkpoint = self.jobs.erase.len();
-        self.jobs.scrub_at_checkpoint = self.jobs.scrub.len();
-        self.jobs.links.on_checkpoint_started();
+        self.jobs.on_checkpoint_started();
+        self.prune_stubs();
         let mut checkpoint = Checkpoint {
             applied,
             label: self.label.clone(),
@@ -304,6 +326,7 @@ impl StreamLog {
             last_seq: self.state.last_seq,
             last_ts_ns: self.state.last_ts_ns,
             segments: self.segments.iter().filter(|s| s.slots > 0).map(entry).collect(),
+            stubs: self.stubs.seqs.clone(),
             lost: self.lost.lock().keys().copied().collect(),
             erase: self.jobs.pending_erases(),
             scrub: self.jobs.to_scrub(),
@@ -366,6 +389,7 @@ impl StreamLog {
                 self.checkpointed = applied;
                 self.jobs.links.on_checkpoint_durable();
                 self.jobs.truncations -= self.jobs.truncations_at_checkpoint;
+                self.jobs.downloads -= self.jobs.downloads_at_checkpoint;
                 self.jobs.reclaim = Reclaim::default();
                 if self.member.is_some() {
                     // A replica purges its log once the other replicas have the entries, so more checkpoints would not
@@ -483,6 +507,7 @@ fn entry(segment: &Segment) -> SegmentEntry {
         slots: segment.slots as u64,
         len: segment.len,
         live_bytes: segment.live_bytes,
+        offloaded_bytes: segment.offloaded_bytes,
         sealed: segment.sealed,
         deleted: segment.deleted.clone(),
     }
@@ -507,6 +532,7 @@ mod tests {
                 slots: 9,
                 len: 100,
                 live_bytes: 50,
+                offloaded_bytes: 0,
                 sealed: true,
                 deleted: [0, 1, 5].into_iter().collect(),
             }],

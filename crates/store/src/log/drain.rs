@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::checkpoint::{Erase, sync_segment};
+use super::upkeep::merge::MergeJob;
 use super::upkeep::reclaim::Reclaim;
 use super::upkeep::rewrite::RewriteJob;
 use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
@@ -63,7 +64,11 @@ pub(super) struct Jobs {
     pub(super) unwritten: Arc<AtomicUsize>,
     pub(super) sealing: Vec<(SegmentId, Outcome<io::Result<Sealed>>)>,
     pub(super) rewriting: Option<RewriteJob>,
-    /// Intact copies of damaged messages, until a rewrite has put them in place.
+    pub(super) merging: Option<MergeJob>,
+    /// Number of rewrites that replaced stubs with their messages, and that no durable checkpoint includes.
+    pub(super) downloads: usize,
+    pub(super) downloads_at_checkpoint: usize,
+    /// Intact copies of damaged or offloaded messages, until a rewrite has put them in place.
     pub(super) copies: std::collections::BTreeMap<Seq, Bytes>,
     /// Whether a replica's totals may be wrong, because damaged messages were restored or removed.
     pub(super) needs_recount: bool,
@@ -123,6 +128,16 @@ impl Jobs {
             links: link::Links::new(journal),
             ..Self::default()
         }
+    }
+
+    /// Notes which of the pending work the checkpoint that starts now covers.
+    pub(super) const fn on_checkpoint_started(&mut self) {
+        self.garbage_at_checkpoint = self.garbage.len();
+        self.truncations_at_checkpoint = self.truncations;
+        self.downloads_at_checkpoint = self.downloads;
+        self.erase_at_checkpoint = self.erase.len();
+        self.scrub_at_checkpoint = self.scrub.len();
+        self.links.on_checkpoint_started();
     }
 
     /// Records that are still to be overwritten in segments.
@@ -185,28 +200,38 @@ impl StreamLog {
         if !fits {
             self.start_segment(from, None);
         }
-        let limit = self.segment_bytes;
+        let (limit, stub_slots) = (self.segment_bytes, self.slots_until_full());
         let Some(segment) = self.segments.back_mut() else {
             return;
         };
         let at = segment.len;
         let is_plain = segment.data.blocks().is_none() && self.storage == Storage::File;
-        let tail = self.tail.range(self.tail_assigned..);
+        let tail = self
+            .tail
+            .range(self.tail_assigned..)
+            .take(stub_slots.unwrap_or(usize::MAX));
         let layout = lay_out(
             segment,
             limit,
             from,
             tail,
-            is_plain.then_some(&self.intact_batches),
+            (is_plain && stub_slots.is_none()).then_some(&self.intact_batches),
         );
         let covers = layout.covers;
+        if stub_slots.is_some() {
+            self.assign_stubs(covers);
+        }
         self.tail_assigned += covers;
         if self.storage == Storage::Memory {
             self.copy_to_memory_segment(&layout.parts, covers);
             return;
         }
         self.queue_drain(at, layout);
-        if self.segments.back().is_some_and(|s| s.len >= limit) {
+        if self
+            .segments
+            .back()
+            .is_some_and(|s| s.len >= limit || self.is_full_of_stubs(s))
+        {
             self.seal_last();
         }
     }
@@ -332,12 +357,19 @@ impl StreamLog {
         if busy {
             return false;
         }
+        self.retire(n);
+        self.segments.remove(n);
+        true
+    }
+
+    /// Schedules the files of segment `n` for removal after the next checkpoint.
+    pub(super) fn retire(&mut self, n: usize) {
         if self.storage == Storage::File {
+            let segment = &self.segments[n];
+            self.pins.keep(segment);
             self.jobs.garbage.extend(segment.paths(&self.dir));
             self.jobs.garbage_bytes += segment.len;
         }
-        self.segments.remove(n);
-        true
     }
 
     /// Seals the last segment.
@@ -355,6 +387,9 @@ impl StreamLog {
     /// Queues a job that syncs segment `n` and writes its index.
     pub(super) fn submit_seal(&mut self, n: usize) {
         let segment = &self.segments[n];
+        if segment.data.packed().is_some() || self.has_only_stubs(segment) {
+            return;
+        }
         let (id, len) = (segment.id(), segment.len);
         let (blocks, collected) = (segment.data.blocks(), Arc::clone(&segment.collected));
         let Offsets::Ram(offsets) = &segment.offsets else {
@@ -404,6 +439,7 @@ impl StreamLog {
         let checkpoint = self.jobs.checkpoint.as_ref().and_then(Outcome::take);
         self.collect_sealed();
         self.collect_rewritten(now_ns);
+        self.collect_merged(now_ns);
         if let Some(outcome) = checkpoint {
             self.finish_checkpoint(outcome, now_ns);
         }

@@ -18,6 +18,7 @@ mod read;
 #[warn(clippy::arithmetic_side_effects)]
 mod remove;
 mod snapshot;
+mod stubs;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use natterjack_subject::{Filter, FilterSet};
 use parking_lot::Mutex;
 
 use crate::batch::Committed;
+use crate::cold::{Cold, ColdSource};
 use crate::identity::label::{Label, has_only_label};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::UndrainedBytes;
@@ -47,7 +49,7 @@ use crate::store::Context;
 use crate::subjects::{SubjectState, Subjects};
 use crate::traits::{Due, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep};
 use crate::worker::{Wake, Worker};
-pub(crate) use checkpoint::{BITMAPS_MAGIC, Checkpoint, Copies, SegmentEntry};
+pub(crate) use checkpoint::{BITMAPS_MAGIC, Checkpoint, Copies, STUBS_MAGIC};
 use drain::layout;
 pub use expiry::is_far_ahead;
 pub(crate) use open::salvage::{OrphanSegments, scan_segment_file, segments_in};
@@ -160,6 +162,8 @@ pub(crate) struct StreamLog {
     /// Last entry to be replayed from the journal.
     replay_end: LogIndex,
     jobs: drain::Jobs,
+    stubs: stubs::Stubs,
+    offload: upkeep::offload::Offload,
     pins: snapshot::Pins,
     verify: verify::Verify,
     bytes_since_checkpoint: u64,
@@ -296,6 +300,52 @@ impl MsgStore for StreamLog {
         });
     }
 
+    fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold> {
+        self.load_or_wait(seq)
+    }
+
+    fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
+        self.next_or_wait(filter, from)
+    }
+
+    fn try_scan(
+        &self,
+        filter: &FilterSet,
+        from: Seq,
+        each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Cold> {
+        self.scan_or_wait(filter, from, each)
+    }
+
+    fn set_cold_source(&mut self, source: Option<Arc<dyn ColdSource>>) {
+        self.stubs.abandoned.take_if(|_| source.is_some());
+        self.stubs.source = source;
+    }
+
+    fn offload(&mut self, before: Seq) {
+        self.offload_before(before);
+    }
+
+    fn first_local(&self) -> Seq {
+        self.find_first_local()
+    }
+
+    fn next_stub(&self, from: Seq) -> Option<Seq> {
+        self.find_stub(from)
+    }
+
+    fn local_bytes(&self) -> u64 {
+        self.state.bytes.saturating_sub(self.stubs.bytes)
+    }
+
+    fn start_of_newest(&self, bytes: u64) -> Seq {
+        self.find_start_of_newest(bytes)
+    }
+
+    fn abandon_stubs(&mut self) {
+        self.abandon();
+    }
+
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
         self.find_last(filter, up_to)
     }
@@ -430,7 +480,7 @@ impl MsgStore for StreamLog {
     }
 
     fn is_restoring(&self) -> bool {
-        !self.jobs.copies.is_empty() || self.jobs.needs_recount
+        !self.jobs.copies.is_empty() || self.jobs.needs_recount || self.jobs.downloads > 0
     }
 
     fn label(&self) -> &Bytes {
@@ -456,6 +506,7 @@ impl MsgStore for StreamLog {
     }
 
     fn destroy(self: Box<Self>) {
+        self.segments.iter().for_each(|segment| self.pins.keep(segment));
         self.context.journal.locations().set_enabled(self.group, false);
         self.context.journal.release(self.group, None);
         if self.storage == Storage::File {

@@ -28,7 +28,7 @@ use crate::journal::recover::replay::{RecoveredEntry, gaps};
 use crate::memory::Share;
 use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
-use crate::segment::{HOLE, Offsets, Segment, Verified, linked, parse_name, write};
+use crate::segment::{HOLE, Offsets, Segment, Verified, linked, packed, parse_name, write};
 use crate::store::Context;
 use crate::traits::{Limits, MsgStore as _, State};
 use salvage::segments_in;
@@ -134,6 +134,8 @@ impl StreamLog {
             is_miscounted: false,
             unindexed_through: Seq::ZERO,
             replay_end: LogIndex(0),
+            stubs: super::stubs::Stubs::default(),
+            offload: super::upkeep::offload::Offload::default(),
             pins: super::snapshot::Pins::default(),
             verify: Verify::default(),
             bytes_since_checkpoint: 0,
@@ -321,8 +323,12 @@ impl StreamLog {
         self.checkpointed = checkpoint.applied;
         self.tail_base = checkpoint.last_seq.next();
         *self.lost.lock() = checkpoint.lost.iter().map(|seq| (*seq, 0)).collect();
+        self.stubs.seqs.clone_from(&checkpoint.stubs);
         for entry in &checkpoint.segments {
-            let segment = self.open_segment(entry)?;
+            let segment = self
+                .open_packed(entry)
+                .map_or_else(|| self.open_segment(entry), Ok)?;
+            self.stubs.bytes += segment.offloaded_bytes;
             self.segments.push_back(segment);
         }
         self.queue_unindexed(checkpoint);
@@ -369,13 +375,20 @@ impl StreamLog {
         self.mark_dirty();
     }
 
+    /// Opens a packed segment without reading its stubs. `None` if it is of another kind, or damaged.
+    fn open_packed(&self, entry: &SegmentEntry) -> Option<Segment> {
+        let seqs = entry.base..Seq(entry.base.0.saturating_add(entry.slots));
+        let target = self.stubs.seqs.overlaps(seqs).then(|| self.target(entry.id()))?;
+        let file = target.disk.open_existing(&target.data_path()).ok()?;
+        let mut segment = entry.segment();
+        let packed = packed::adopt(&target, file.as_ref(), segment.slots, entry.len)?;
+        segment.replace(entry.generation, packed);
+        segment.verified = file.modified_ns().map_or(Verified::No, Verified::At);
+        Some(segment)
+    }
+
     fn open_segment(&self, entry: &SegmentEntry) -> io::Result<Segment> {
-        let mut segment = Segment::new(entry.id());
-        segment.slots = usize::try_from(entry.slots).unwrap_or(0);
-        segment.len = entry.len;
-        segment.live_bytes = entry.live_bytes;
-        segment.sealed = true;
-        segment.deleted = entry.deleted.clone();
+        let mut segment = entry.segment();
         let [data_path, index_path] = segment.paths(&self.dir);
         let disk = self.context.disk.as_ref();
         let exists = match disk.open_existing(&data_path) {

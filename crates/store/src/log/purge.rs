@@ -65,7 +65,7 @@ impl StreamLog {
             for slot in 0..segment.slots {
                 segment.deleted.insert(slot);
             }
-            segment.live_bytes = 0;
+            (segment.live_bytes, segment.offloaded_bytes) = (0, 0);
         }
         self.tail.iter_mut().for_each(|record| *record = None);
         self.intact_batches = IntactBatches::default();
@@ -74,7 +74,7 @@ impl StreamLog {
         self.ttl.clear();
         self.ttl_pages.clear();
         self.lost.get_mut().clear();
-        (self.state.msgs, self.state.bytes) = (0, 0);
+        (self.state.msgs, self.state.bytes, self.stubs.bytes) = (0, 0, 0);
         self.advance_first(self.last().next());
         self.jobs.removed = true;
         self.mark_dirty();

@@ -14,6 +14,7 @@ use crate::traits::Removed;
 struct RemovedMessage {
     subject: Vec<u8>,
     accounted: u64,
+    offloaded: u64,
 }
 
 impl StreamLog {
@@ -21,6 +22,7 @@ impl StreamLog {
         RemovedMessage {
             subject: record.subject().to_vec(),
             accounted: self.accounted(record),
+            offloaded: record.offloaded_bytes(),
         }
     }
 
@@ -55,6 +57,7 @@ impl StreamLog {
         }
         self.state.msgs = self.state.msgs.saturating_sub(1);
         self.state.bytes = self.state.bytes.saturating_sub(details.accounted);
+        self.stubs.bytes = self.stubs.bytes.saturating_sub(details.offloaded);
         if (was_lost || details.subject.is_empty()) && !seeded::has("damage-uncounted") {
             self.is_miscounted |= details.subject.is_empty();
             self.jobs.needs_recount |= self.member.is_some();
@@ -87,6 +90,8 @@ impl StreamLog {
             if let Some(slot) = segment.slot(seq) {
                 segment.deleted.insert(slot);
                 segment.live_bytes = segment.live_bytes.saturating_sub(bytes.len() as u64);
+                let offloaded = details.as_ref().map_or(0, |details| details.offloaded);
+                segment.offloaded_bytes = segment.offloaded_bytes.saturating_sub(offloaded);
                 let at = (segment.offset(slot).unwrap_or(0) as u64).saturating_add(8);
                 let id = segment.id();
                 if erase && self.storage == Storage::File {
@@ -108,6 +113,7 @@ impl StreamLog {
         let segment = &mut self.segments[n];
         segment.deleted.insert(slot);
         segment.live_bytes = segment.live_bytes.saturating_sub(stride);
+        segment.offloaded_bytes = segment.offloaded_bytes.saturating_sub(details.offloaded);
         if erase {
             self.erase(n, slot);
         }
@@ -121,12 +127,14 @@ impl StreamLog {
     /// record.
     fn describe_slot(&self, n: usize, slot: usize) -> (u64, RemovedMessage) {
         let segment = &self.segments[n];
-        // The index has sizes as counted for file storage.
-        let meta = segment.meta(slot).filter(|_| self.accounted_as == Storage::File);
+        // The index has sizes as counted for file storage, and does not tell stubs apart.
+        let is_usable = self.accounted_as == Storage::File && !self.has_stubs(segment);
+        let meta = segment.meta(slot).filter(|_| is_usable);
         if let Some((meta, subjects)) = meta {
             let details = RemovedMessage {
                 subject: meta.subject(&subjects).to_vec(),
                 accounted: u64::from(meta.accounted),
+                offloaded: 0,
             };
             return (u64::from(meta.stride), details);
         }

@@ -19,6 +19,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::read::spans::slot_of;
 use super::{Storage, StreamLog};
+use crate::cold::{Cold, ColdSource, fetch};
 use crate::damage::Damage;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::memory::Reservation;
@@ -49,6 +50,7 @@ pub struct Snapshot {
     tail_base: Seq,
     tail: Vec<Option<Bytes>>,
     erased: Arc<Erased>,
+    cold: Option<Arc<dyn ColdSource>>,
     damage: Arc<Damage>,
     corrupt: Mutex<Option<Seq>>,
     _memory: Option<Reservation>,
@@ -83,6 +85,15 @@ impl Pins {
         }
     }
 
+    /// Keeps `segment` readable for all snapshots after its file is removed. Only packed ones are not mapped already.
+    pub(super) fn keep(&self, segment: &Segment) {
+        if let Some(packed) = segment.data.packed()
+            && self.0.iter().any(|pin| pin.erased.strong_count() > 0)
+        {
+            packed.pin();
+        }
+    }
+
     /// Records a truncation to `last`: later sequences no longer refer to the same messages as in the snapshots.
     pub(super) fn truncate(&mut self, last: Seq) {
         self.0
@@ -110,6 +121,7 @@ impl StreamLog {
             tail_base: self.tail_base,
             tail: self.tail.iter().cloned().collect(),
             erased,
+            cold: self.stubs.source.clone(),
             damage: Arc::clone(&self.context.damage),
             corrupt: Mutex::default(),
             _memory: of_file.then(|| self.context.memory.reserve(bytes)),
@@ -252,9 +264,25 @@ impl Snapshot {
     /// # Errors
     /// The scan has stopped at a message that is being fetched. `each` has had all earlier ones.
     #[doc(hidden)]
-    pub fn try_scan(&self, from: Seq, each: &mut Each<'_>) -> Result<(), crate::Cold> {
-        self.scan(from, each);
-        Ok(())
+    pub fn try_scan(&self, from: Seq, each: &mut Each<'_>) -> Result<(), Cold> {
+        let mut outcome = Ok(());
+        self.scan(from, &mut |seq, found| {
+            let Some(stub) = found
+                .ok()
+                .map(|found| found.record())
+                .filter(|record| record.is_stub())
+            else {
+                return each(seq, found);
+            };
+            match fetch(self.cold.as_deref(), stub, &self.damage) {
+                Ok(message) => each(seq, Ok(MessageRef::trusted(message.record()))),
+                Err(cold) => {
+                    outcome = Err(cold);
+                    ControlFlow::Break(())
+                }
+            }
+        });
+        outcome
     }
 
     fn scan_segment(&self, segment: &Segment, from: Seq, each: &mut Each<'_>) -> ControlFlow<()> {

@@ -26,6 +26,14 @@ enum Step {
     Restart,
     Skip(u64),
     Truncate(u64),
+    AppendStubs(Vec<(u8, u8)>),
+    Erase(u64),
+    /// Offloads all but this many of the newest sequences.
+    Offload(u64),
+    /// Restores the messages of this many stubs.
+    Download(usize),
+    /// Runs upkeep once, and leaves its jobs running.
+    StartUpkeep,
 }
 
 const SUBJECTS: [&str; 5] = ["a.x", "a.y", "b.x", "b.y.z", "c"];
@@ -49,6 +57,31 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Skip(1 << 40)),
         1 => (1u64..30).prop_map(Step::Truncate),
     ]
+}
+
+fn step_with_stubs() -> impl Strategy<Value = Step> {
+    let messages = || proptest::collection::vec((0u8..5, 0u8..255), 1..40);
+    prop_oneof![
+        10 => step(),
+        2 => messages().prop_map(Step::Append),
+        1 => messages().prop_map(Step::AppendStubs),
+        1 => (0u64..120).prop_map(Step::Erase),
+        4 => prop_oneof![Just(0), 0u64..30].prop_map(Step::Offload),
+        1 => (1usize..100).prop_map(Step::Download),
+        4 => Just(Step::Upkeep),
+        3 => Just(Step::StartUpkeep),
+        1 => Just(Step::Checkpoint),
+    ]
+}
+
+/// Has every message that was appended.
+#[derive(Debug, Default)]
+struct Bucket(Mutex<BTreeMap<Seq, Message>>);
+
+impl ColdSource for Bucket {
+    fn get(&self, seq: Seq) -> Option<Message> {
+        self.0.lock().get(&seq).cloned()
+    }
 }
 
 /// Expected content of the stream, kept in the simplest way.
@@ -99,6 +132,7 @@ struct Run {
     group: Log,
     log: Box<dyn MsgStore>,
     model: Model,
+    bucket: Arc<Bucket>,
     applied: LogIndex,
     now: i64,
 }
@@ -138,8 +172,11 @@ impl Run {
             segment_bytes,
             ..stream_options(storage)
         };
-        let (group, log) = store.create_stream(GroupId(1), &stream).unwrap();
+        let (group, mut log) = store.create_stream(GroupId(1), &stream).unwrap();
+        let bucket = Arc::<Bucket>::default();
+        log.set_cold_source(Some(Arc::clone(&bucket) as _));
         Self {
+            bucket,
             storage,
             _folder: folder,
             path,
@@ -166,7 +203,7 @@ impl Run {
 
     fn apply(&mut self, step: &Step) {
         let body = match step {
-            Step::Append(list) => {
+            Step::Append(list) | Step::AppendStubs(list) => {
                 let mut builder = BatchBuilder::default();
                 for (n, (subject, len)) in list.iter().enumerate() {
                     let payload = vec![*subject; usize::from(*len)];
@@ -181,9 +218,28 @@ impl Run {
                         ..NewRecord::default()
                     }));
                 }
-                EntryBody::Messages(builder.finish())
+                let (batch, mut packer) = (builder.finish(), crate::stubs::Packer::default());
+                for (at, record) in batch.records() {
+                    let message =
+                        Message::trusted(Bytes::copy_from_slice(&batch.body[at..][..record.stride()]));
+                    self.bucket.0.lock().insert(record.seq(), message);
+                    packer.push(record);
+                }
+                let stubs = crate::stubs::unpack_batches(&packer.finish()).unwrap().pop();
+                EntryBody::Messages(
+                    stubs
+                        .filter(|_| matches!(step, Step::AppendStubs(_)))
+                        .unwrap_or(batch),
+                )
             }
             Step::Checkpoint | Step::Upkeep | Step::Restart => return self.maintain(step),
+            Step::Offload(kept) => return self.log.offload(Seq((self.model.last + 1).saturating_sub(*kept))),
+            Step::Download(count) => return self.download(*count),
+            Step::StartUpkeep => {
+                self.now += 2_000_000_000;
+                self.log.upkeep(self.now);
+                return;
+            }
             other => EntryBody::Command(Bytes::from(encode(other))),
         };
         let index = self.commit(body.clone());
@@ -193,6 +249,38 @@ impl Run {
             EntryBody::Messages(_) => self.log.append(&Committed { index, body }, &mut IgnoreRemoved),
             EntryBody::Command(_) => command(self.log.as_mut(), step),
         }
+    }
+
+    fn download(&mut self, count: usize) {
+        self.log.offload(Seq::ZERO);
+        let stubs = std::iter::successors(self.log.next_stub(Seq::ZERO), |seq| {
+            self.log.next_stub(seq.next())
+        });
+        let copy = |seq| crate::Batch::received(self.bucket.get(seq).unwrap().encoded(), seq, 1).unwrap();
+        let copies: Vec<_> = stubs.take(count).map(copy).collect();
+        assert!(self.log.restore(&copies));
+    }
+
+    /// Compares what the stream tells about its stubs with its records.
+    fn check_stubs(&mut self) {
+        let (mut from, mut offloaded) = (Seq::ZERO, 0);
+        for (seq, (_, payload)) in &self.model.messages {
+            if self.log.load(Seq(*seq)).unwrap().is_stub() {
+                assert_eq!(self.log.next_stub(from), Some(Seq(*seq)));
+                (from, offloaded) = (Seq(seq + 1), offloaded + payload.len() as u64);
+            }
+        }
+        assert_eq!(self.log.next_stub(from), None);
+        assert!(self.log.first_local() >= from);
+        assert_eq!(self.log.local_bytes() + offloaded, self.log.state().bytes);
+        let snapshot = self.log.snapshot(self.applied, Bytes::new());
+        let runs = snapshot.live_runs(Seq::ZERO..Seq(u64::MAX));
+        assert!(runs.is_sorted_by(|one, next| one.end < next.start));
+        assert!(
+            runs.iter()
+                .flat_map(|run| run.start.0..run.end.0)
+                .eq(self.model.messages.keys().copied())
+        );
     }
 
     fn maintain(&mut self, step: &Step) {
@@ -241,13 +329,14 @@ impl Run {
                 EntryBody::Command(text) => command(log.as_mut(), &decode(text)),
             }
         }
+        log.set_cold_source(Some(Arc::clone(&self.bucket) as _));
         (self.group, self.log) = (group, log);
     }
 
     fn model_step(&mut self, step: &Step) {
         let model = &mut self.model;
         match step {
-            Step::Append(list) => {
+            Step::Append(list) | Step::AppendStubs(list) => {
                 for (subject, len) in list {
                     model.last += 1;
                     let text = SUBJECTS[usize::from(*subject)].to_owned();
@@ -258,7 +347,7 @@ impl Run {
                     model.enforce(self.storage);
                 }
             }
-            Step::Remove(seq) => {
+            Step::Remove(seq) | Step::Erase(seq) => {
                 model.messages.remove(seq);
             }
             Step::Purge(filter, up_to, keep) => {
@@ -300,7 +389,7 @@ impl Run {
                 let keep = model.last + 1;
                 drop(model.messages.split_off(&keep));
             }
-            Step::Checkpoint | Step::Upkeep | Step::Restart => {}
+            _ => {}
         }
     }
 
@@ -327,7 +416,7 @@ impl Run {
             .chain(end.saturating_sub(30)..=end)
             .filter(|n| (1..=end).contains(n))
         {
-            let loaded = self.log.load(Seq(seq)).ok().map(|m| {
+            let loaded = self.log.try_load(Seq(seq)).unwrap().ok().map(|m| {
                 (
                     String::from_utf8(m.subject().to_vec()).unwrap(),
                     m.payload().to_vec(),
@@ -343,6 +432,7 @@ impl Run {
         }
         let gone: u64 = self.log.deleted(usize::MAX).iter().map(|(_, n)| n).sum();
         assert_eq!(gone, state.num_deleted);
+        self.check_stubs();
     }
 
     fn check_set(&mut self, texts: &[&str]) {
@@ -430,8 +520,8 @@ impl Run {
 
 fn command(log: &mut dyn MsgStore, step: &Step) {
     match step {
-        Step::Remove(seq) => {
-            log.remove(Seq(*seq), false, &mut IgnoreRemoved);
+        Step::Remove(seq) | Step::Erase(seq) => {
+            log.remove(Seq(*seq), matches!(step, Step::Erase(_)), &mut IgnoreRemoved);
         }
         Step::Purge(filter, up_to, keep) => {
             let filter = filter.map(|f| Filter::parse(FILTERS[usize::from(f)].as_bytes()).unwrap());
@@ -461,7 +551,7 @@ fn command(log: &mut dyn MsgStore, step: &Step) {
             let last = log.state().last_seq;
             log.truncate(Seq(last.0.saturating_sub(*n)));
         }
-        Step::Append(_) | Step::Checkpoint | Step::Upkeep | Step::Restart => {}
+        _ => {}
     }
 }
 
@@ -480,6 +570,8 @@ fn decode(text: &[u8]) -> Step {
         .collect();
     if text.starts_with("Remove") {
         Step::Remove(fields[0].unwrap())
+    } else if text.starts_with("Erase") {
+        Step::Erase(fields[0].unwrap())
     } else if text.starts_with("Purge") {
         Step::Purge(
             fields[0].map(|f| u8::try_from(f).unwrap()),
@@ -519,6 +611,11 @@ proptest! {
     #[test]
     fn files_with_a_large_budget_agree_with_a_map(steps in proptest::collection::vec(step(), 1..40)) {
         run(Storage::File, LARGE_BUDGET, steps);
+    }
+
+    #[test]
+    fn files_with_stubs_agree_with_a_map(steps in proptest::collection::vec(step_with_stubs(), 1..50), is_tiny: bool) {
+        run(Storage::File, if is_tiny { TINY_BUDGET } else { LARGE_BUDGET }, steps);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use natterjack_subject::FilterSet;
 
 use super::drain::layout::IntactBatches;
+use super::stubs::SeqRanges;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::seeded;
@@ -74,6 +75,7 @@ impl StreamLog {
             .jobs
             .truncations
             .saturating_add(usize::from(self.member.is_some()));
+        self.offload_before(Seq::ZERO);
         if last >= self.last() {
             return;
         }
@@ -107,6 +109,12 @@ impl StreamLog {
             self.tail_base = last.next();
         }
         self.lost.get_mut().retain(|seq, _| *seq <= last);
+        self.jobs.copies.retain(|seq, _| *seq <= last);
+        self.stubs
+            .seqs
+            .replace(last.next()..Seq(u64::MAX), SeqRanges::default());
+        // The stubs that follow come from another replica.
+        self.stubs.abandoned = None;
         self.pins.truncate(last);
         if self.state.msgs == 0 {
             self.state.first_seq = last.next();
@@ -130,6 +138,9 @@ impl StreamLog {
         }
         self.state.bytes = bytes;
         self.recount_subjects();
+        if !self.stubs.seqs.is_empty() {
+            self.recount_stubs();
+        }
     }
 
     /// Truncates segments after `last` and drops their jobs.
@@ -147,6 +158,7 @@ impl StreamLog {
                 // The next segment may have the same base. Its name must differ from those of files scheduled for
                 // removal, and of an interrupted rewrite.
                 self.generation = self.generation.max(segment.generation.saturating_add(2));
+                self.pins.keep(&segment);
                 self.jobs.garbage.extend(segment.paths(&self.dir));
             }
         }

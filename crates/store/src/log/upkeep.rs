@@ -1,5 +1,7 @@
 //! Schedules a stream's background work. Idle streams cost nothing.
 
+pub(super) mod merge;
+pub(super) mod offload;
 pub(crate) mod pace;
 pub(super) mod reclaim;
 mod reindex;
@@ -48,7 +50,9 @@ impl StreamLog {
         self.check_mapping_faults();
         self.settle_repairs();
         self.seal_sparse_last();
+        self.plan_offload(now_ns);
         self.start_rewrite(now_ns);
+        self.start_merge();
         if !self.context.journal.is_out_of_space() {
             self.index_one();
         }
@@ -58,6 +62,7 @@ impl StreamLog {
                 || self.jobs.checkpoint.is_some()
                 || self.jobs.scrubbing.is_some()
                 || self.jobs.rewriting.is_some()
+                || self.jobs.merging.is_some()
                 || !self.jobs.copies.is_empty()
                 || self.subjects.is_busy()
                 || self.verify.is_busy(),
@@ -173,6 +178,7 @@ impl StreamLog {
             .into_iter()
             .chain(checkpoint)
             .chain(self.jobs.rewrite_retry_ns)
+            .chain(self.offload.next_upkeep_ns())
             .chain(self.read_cache.next_expiry_ns())
             .chain(self.next_verification_ns())
             .min()

@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
         let run = match &segment.data {
             Data::Plain(bytes) => bytes.clone(),
             Data::Lazy(lazy) => lazy.bytes(),
-            Data::Blocks(_) => Bytes::new(),
+            Data::Blocks(_) | Data::Packed(_) => Bytes::new(),
         };
         Self {
             segment,

@@ -1,4 +1,4 @@
-//! Source of a segment's records: plain bytes, in memory or mapped, or blocks that are decoded when read.
+//! Source of a segment's records: plain bytes, in memory or mapped, or blocks or stubs that are decoded when read.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::blocks::Blocks;
 use super::lazy::{FileBytes, Lazy};
 use super::map::{self, has_faults};
+use super::packed::{Packed, is_packed};
 use super::pool::SegmentContext;
 use super::write::unknown_header;
 use super::{RECORDS_AT, SegmentId};
@@ -22,6 +23,8 @@ pub(crate) enum Data {
     Lazy(Arc<Lazy>),
     /// Compressed or encrypted.
     Blocks(Arc<Blocks>),
+    /// A listing of stubs.
+    Packed(Arc<Packed>),
 }
 
 impl From<FileBytes> for Data {
@@ -54,6 +57,9 @@ impl Data {
         if let Some(magic) = unknown_header(&bytes) {
             return Err(unknown_format(path, magic));
         }
+        if is_packed(&bytes, id) {
+            return Ok(Self::Packed(Arc::new(Packed::open(pool, path, content))));
+        }
         if Blocks::is_block_file(&bytes) {
             return Ok(Self::Blocks(Arc::new(Blocks::open(pool, path, id, content)?)));
         }
@@ -73,6 +79,7 @@ impl Data {
                 blocks.truncate(len);
                 Self::Blocks(blocks)
             }
+            Self::Packed(_) => self,
         }
     }
 
@@ -82,7 +89,7 @@ impl Data {
             *self = Self::Plain(lazy.bytes());
         }
         match self {
-            Self::Lazy(_) => {}
+            Self::Lazy(_) | Self::Packed(_) => {}
             Self::Plain(bytes) => {
                 let mut longer = bytes.to_vec();
                 longer.resize(usize::try_from(at).unwrap_or(0), 0);
@@ -102,15 +109,19 @@ impl Data {
                 (at < bytes.len()).then(|| bytes.slice(at..))
             }
             Self::Blocks(blocks) => blocks.get(at as u64),
+            Self::Packed(packed) => {
+                let bytes = packed.records();
+                (at < bytes.len()).then(|| bytes.slice(at..))
+            }
         }
     }
 
-    /// Returns the whole content, unless it is in blocks.
+    /// Returns the whole content, unless it is in blocks or packed.
     pub(crate) fn plain(&self) -> Option<Bytes> {
         match self {
             Self::Plain(bytes) => Some(bytes.clone()),
             Self::Lazy(lazy) => Some(lazy.bytes()),
-            Self::Blocks(_) => None,
+            Self::Blocks(_) | Self::Packed(_) => None,
         }
     }
 
@@ -120,17 +131,19 @@ impl Data {
             Self::Plain(bytes) => bytes.clone(),
             Self::Lazy(lazy) => lazy.bytes(),
             Self::Blocks(blocks) => return Box::new(blocks.runs()),
+            Self::Packed(packed) => packed.records(),
         };
         let start = usize::try_from(RECORDS_AT).unwrap_or(0).min(bytes.len());
         Box::new(std::iter::once((RECORDS_AT, bytes.slice(start..))))
     }
 
-    /// Releases the resident pages of the mapping, if there is one.
+    /// Releases the resident pages of the mapping, if there is one, or the expanded stubs.
     pub(crate) fn release_pages(&self) {
         match self {
             Self::Plain(bytes) => map::release_pages(bytes),
             Self::Lazy(lazy) => lazy.release_pages(),
             Self::Blocks(blocks) => blocks.release_pages(),
+            Self::Packed(packed) => packed.evict(),
         }
     }
 
@@ -140,13 +153,14 @@ impl Data {
             Self::Plain(bytes) => bytes.len() as u64,
             Self::Lazy(lazy) => lazy.len() as u64,
             Self::Blocks(blocks) => blocks.end(),
+            Self::Packed(packed) => packed.end(),
         }
     }
 
     /// Returns the block file, if the segment is compressed or encrypted.
     pub(crate) fn blocks(&self) -> Option<Arc<Blocks>> {
         match self {
-            Self::Plain(_) | Self::Lazy(_) => None,
+            Self::Plain(_) | Self::Lazy(_) | Self::Packed(_) => None,
             Self::Blocks(blocks) => Some(Arc::clone(blocks)),
         }
     }
@@ -157,6 +171,7 @@ impl Data {
             Self::Plain(bytes) => has_faults(bytes),
             Self::Lazy(lazy) => lazy.has_faults(),
             Self::Blocks(blocks) => blocks.has_faults(),
+            Self::Packed(_) => false,
         }
     }
 
@@ -166,11 +181,24 @@ impl Data {
             Self::Plain(_) => 0,
             Self::Lazy(_) => size_of::<Lazy>(),
             Self::Blocks(blocks) => blocks.memory_bytes(),
+            Self::Packed(packed) => packed.memory_bytes(),
         }
     }
 
     /// Whether the file is encrypted.
     pub(crate) fn is_encrypted(&self) -> bool {
-        self.blocks().is_some_and(|blocks| blocks.is_encrypted())
+        match self {
+            Self::Plain(_) | Self::Lazy(_) => false,
+            Self::Blocks(blocks) => blocks.is_encrypted(),
+            Self::Packed(packed) => packed.is_encrypted(),
+        }
+    }
+
+    /// Returns the listing, if the segment is packed.
+    pub(crate) fn packed(&self) -> Option<&Packed> {
+        match self {
+            Self::Plain(_) | Self::Lazy(_) | Self::Blocks(_) => None,
+            Self::Packed(packed) => Some(packed),
+        }
     }
 }

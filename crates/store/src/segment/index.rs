@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use self::sizes::RecordSizes;
 use super::lazy::FileBytes;
 use super::map::{self, has_faults};
+use super::packed::Packed;
 use super::pool::SegmentContext;
 use crate::codec::{self, Decoder};
 use crate::crypto::{self, Vault};
@@ -34,7 +35,7 @@ const OLD_MAGICS: [[u8; 8]; 2] = [*b"NJSIDX01", *b"NJSIDX02"];
 
 /// Content of the file.
 #[derive(Debug)]
-struct Content {
+pub(super) struct Content {
     offsets: Bytes,
     metas: RecordMetas,
     postings: Arc<Postings>,
@@ -53,6 +54,8 @@ enum ContentLocation {
         path: PathBuf,
         open: Arc<Slot>,
     },
+    /// Derived from the segment's listing, which also holds it while it is loaded.
+    Packed(Arc<Packed>),
 }
 
 /// Loaded content of one on-demand index.
@@ -122,6 +125,21 @@ pub(crate) fn is_outdated(vault: Option<&Vault>, path: &Path, file: &Bytes) -> b
 }
 
 impl Content {
+    /// Builds an index in memory.
+    pub(super) fn of(offsets: &[u32], subjects: &SubjectTable) -> Option<Self> {
+        let file = Bytes::from(encode(None, Path::new(""), Seq::ZERO, 0, offsets, subjects).ok()?);
+        Some(parse(&file.slice(codec::ENVELOPE_BYTES..), Seq::ZERO)?.2)
+    }
+
+    /// Memory in use unless it is mapped, bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.offsets.len()
+            + self.sizes.as_ref().map_or(0, |sizes| sizes.0.len())
+            + self.metas.bytes()
+            + self.postings.bytes()
+            + self.postings.memory_bytes()
+    }
+
     fn offset(&self, slot: usize) -> Option<u32> {
         let bytes = self.offsets.get(slot * 4..)?.first_chunk()?;
         Some(u32::from_le_bytes(*bytes))
@@ -180,10 +198,20 @@ impl SegmentIndex {
         })
     }
 
+    pub(super) const fn of_packed(packed: Arc<Packed>, base: Seq, slots: usize, data_len: u64) -> Self {
+        Self {
+            base,
+            slots,
+            data_len,
+            location: ContentLocation::Packed(packed),
+        }
+    }
+
     /// Switches to a new mapping of the file, because verifying it made its pages resident.
     pub(crate) fn remapped(mut self, mapping: &Bytes) -> Self {
         match &mut self.location {
             ContentLocation::OnDemand { file, .. } => *file = mapping.clone().into(),
+            ContentLocation::Packed(_) => {}
             ContentLocation::Open { content, file } => {
                 let body = mapping.get(codec::ENVELOPE_BYTES..).map(|c| mapping.slice_ref(c));
                 if let Some((_, _, parsed)) = body.and_then(|c| parse(&c, self.base)) {
@@ -224,6 +252,9 @@ impl SegmentIndex {
 
     /// Loads an on-demand index, decrypting it if necessary. Returns `None` if it is damaged.
     fn load(&self) -> Option<Arc<Content>> {
+        if let ContentLocation::Packed(packed) = &self.location {
+            return packed.index(self.base, self.slots);
+        }
         let ContentLocation::OnDemand {
             file,
             pool,
@@ -247,8 +278,10 @@ impl SegmentIndex {
 
     /// Frees content that can be loaded again.
     pub(crate) fn evict(&self) {
-        if let ContentLocation::OnDemand { open, .. } = &self.location {
-            *open.lock() = None;
+        match &self.location {
+            ContentLocation::Open { .. } => {}
+            ContentLocation::OnDemand { open, .. } => *open.lock() = None,
+            ContentLocation::Packed(packed) => packed.evict(),
         }
     }
 
@@ -257,6 +290,7 @@ impl SegmentIndex {
         match &self.location {
             ContentLocation::Open { content, .. } => has_faults(&content.offsets),
             ContentLocation::OnDemand { file, .. } => file.has_faults(),
+            ContentLocation::Packed(_) => false,
         }
     }
 
@@ -265,14 +299,8 @@ impl SegmentIndex {
         size_of::<Self>()
             + match &self.location {
                 ContentLocation::Open { content, .. } => content.postings.memory_bytes(),
-                ContentLocation::OnDemand { open, .. } => open.lock().as_ref().map_or(0, |content| {
-                    let postings = &content.postings;
-                    content.offsets.len()
-                        + content.sizes.as_ref().map_or(0, |sizes| sizes.0.len())
-                        + content.metas.bytes()
-                        + postings.bytes()
-                        + postings.memory_bytes()
-                }),
+                ContentLocation::OnDemand { open, .. } => open.lock().as_deref().map_or(0, Content::bytes),
+                ContentLocation::Packed(_) => 0,
             }
     }
 
@@ -280,7 +308,9 @@ impl SegmentIndex {
     pub(crate) fn postings(&self) -> Option<Arc<Postings>> {
         match &self.location {
             ContentLocation::Open { content, .. } => Some(Arc::clone(&content.postings)),
-            ContentLocation::OnDemand { .. } => Some(Arc::clone(&self.load()?.postings)),
+            ContentLocation::OnDemand { .. } | ContentLocation::Packed(_) => {
+                Some(Arc::clone(&self.load()?.postings))
+            }
         }
     }
 
@@ -288,7 +318,7 @@ impl SegmentIndex {
     pub(crate) fn sizes(&self) -> Option<RecordSizes> {
         match &self.location {
             ContentLocation::Open { content, .. } => content.sizes.clone(),
-            ContentLocation::OnDemand { .. } => self.load()?.sizes.clone(),
+            ContentLocation::OnDemand { .. } | ContentLocation::Packed(_) => self.load()?.sizes.clone(),
         }
     }
 
@@ -299,6 +329,7 @@ impl SegmentIndex {
             ContentLocation::OnDemand { file, pool, path, .. } => {
                 crypto::decode_file(pool.vault.as_deref(), MAGIC, path, &file.bytes()).is_some()
             }
+            ContentLocation::Packed(_) => self.load().is_some(),
         }
     }
 
@@ -307,14 +338,14 @@ impl SegmentIndex {
         let of = |content: &Content| Some((content.metas.get(slot)?, Arc::clone(&content.postings)));
         match &self.location {
             ContentLocation::Open { content, .. } => of(content),
-            ContentLocation::OnDemand { .. } => of(&*self.load()?),
+            ContentLocation::OnDemand { .. } | ContentLocation::Packed(_) => of(&*self.load()?),
         }
     }
 
     pub(crate) fn offset(&self, slot: usize) -> Option<u32> {
         match &self.location {
             ContentLocation::Open { content, .. } => content.offset(slot),
-            ContentLocation::OnDemand { .. } => self.load()?.offset(slot),
+            ContentLocation::OnDemand { .. } | ContentLocation::Packed(_) => self.load()?.offset(slot),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::data::Data;
-use super::{BLOCKS_MAGIC, MAGIC};
+use super::{BLOCKS_MAGIC, MAGIC, PACKED_MAGIC};
 use crate::disk::{Disk, DiskFile};
 use crate::journal::files::HEADERS_BYTES;
 use crate::journal::linkable::{Header, LinkableFile, read_linkable};
@@ -14,7 +14,9 @@ use crate::journal::linkable::{Header, LinkableFile, read_linkable};
 /// Returns the journal header of a segment file with this content, if it is linked.
 pub(crate) fn header_in(content: &[u8]) -> Option<Header> {
     // In other segments a message could imitate the header's second copy.
-    let is_other = content.starts_with(&MAGIC) || content.starts_with(&BLOCKS_MAGIC);
+    let is_other = [MAGIC, BLOCKS_MAGIC, PACKED_MAGIC]
+        .iter()
+        .any(|magic| content.starts_with(magic));
     read_linkable(content).filter(|_| !is_other)
 }
 

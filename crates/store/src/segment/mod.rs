@@ -10,13 +10,14 @@ pub(crate) mod index;
 pub(crate) mod lazy;
 pub(crate) mod linked;
 pub(crate) mod map;
+pub(crate) mod packed;
 pub(crate) mod pool;
 mod readahead;
 mod resident;
 pub(crate) mod write;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::ids::Seq;
 use crate::journal::linkable::LinkableFile;
@@ -34,6 +35,8 @@ use resident::Resident;
 pub(crate) const MAGIC: [u8; 8] = *b"NJSEGM01";
 /// First bytes of a segment file whose records are in blocks, compressed or encrypted.
 pub(crate) const BLOCKS_MAGIC: [u8; 8] = *b"NJSEGM02";
+/// First bytes of a segment file that is a listing of stubs.
+pub(crate) const PACKED_MAGIC: [u8; 8] = *b"NJSEGM03";
 /// Offset of the first record.
 pub(crate) const RECORDS_AT: u64 = 32;
 /// Offset of a slot without record.
@@ -75,6 +78,8 @@ pub(crate) struct Segment {
     pub(crate) deleted: SlotSet,
     /// Bytes of live records.
     pub(crate) live_bytes: u64,
+    /// Headers and payloads that its live stubs stand for, bytes.
+    pub(crate) offloaded_bytes: u64,
     pub(crate) sealed: bool,
     pub(crate) verified: Verified,
     /// The journal file that the segment's file is a link to.
@@ -125,6 +130,7 @@ impl Segment {
             len: RECORDS_AT,
             deleted: SlotSet::default(),
             live_bytes: 0,
+            offloaded_bytes: 0,
             sealed: false,
             source: None,
             verified: Verified::Now,
@@ -146,6 +152,7 @@ impl Segment {
             len: self.len,
             deleted: self.deleted.clone(),
             live_bytes: self.live_bytes,
+            offloaded_bytes: self.offloaded_bytes,
             sealed: true,
             source: self.source.clone(),
             verified: self.verified,
@@ -153,6 +160,21 @@ impl Segment {
             resident: Resident::default(),
             readahead: Readahead::default(),
         }
+    }
+
+    /// Switches to the files of another generation.
+    pub(crate) fn replace(&mut self, generation: u32, files: write::Sealed) {
+        /// Saves an allocation for each packed segment. These are never appended to or sealed.
+        static UNUSED: LazyLock<Arc<CollectedSubjects>> = LazyLock::new(Arc::default);
+        if files.data.packed().is_some() {
+            self.collected = Arc::clone(&UNUSED);
+        }
+        self.generation = generation;
+        self.data = files.data;
+        self.source = None;
+        self.index = Some(files.index);
+        self.offsets = Offsets::Index;
+        self.len = files.len;
     }
 
     pub(crate) const fn id(&self) -> SegmentId {

@@ -10,6 +10,7 @@ use super::blocks::cache::BlockCache;
 use super::bulk::BulkWriter;
 use super::index::OpenIndexes;
 use super::lazy::{FileBytes, Opener};
+use super::packed::OpenPacked;
 use crate::crypto::{self, FILE_KEY_BYTES, FileKey, Sealer, Vault};
 use crate::damage::Damage;
 use crate::disk::DiskFile;
@@ -22,6 +23,7 @@ pub(crate) struct SegmentContext {
     pub(super) cache: BlockCache,
     pub(super) bulk: BulkWriter,
     pub(super) open_indexes: OpenIndexes,
+    pub(super) open_packed: OpenPacked,
     pub(super) damage: Arc<Damage>,
     /// Opens files that are mapped on demand; without it, mapping must succeed.
     pub(crate) opener: OnceLock<Opener>,

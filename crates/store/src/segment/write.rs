@@ -14,7 +14,7 @@ use super::index::collector::{CollectedSubjects, SubjectCollector, SubjectTable,
 use super::index::{self, SegmentIndex};
 use super::lazy::FileBytes;
 use super::pool::SegmentContext;
-use super::{BLOCKS_MAGIC, HOLE, MAGIC, RECORDS_AT, SegmentId, data_name, index_name, linked};
+use super::{BLOCKS_MAGIC, HOLE, MAGIC, PACKED_MAGIC, RECORDS_AT, SegmentId, data_name, index_name, linked};
 use crate::disk::{Disk, DiskFile, is_full};
 use crate::ids::Seq;
 use crate::journal::BODY_AT;
@@ -47,7 +47,8 @@ pub(super) fn header(magic: [u8; 8], SegmentId { base, generation }: SegmentId) 
 pub(crate) fn header_is_intact(data: &[u8], id: SegmentId) -> bool {
     let is_own = |magic| data.starts_with(&header(magic, id));
     // Only the first copy of a journal header is passed.
-    is_own(MAGIC) || is_own(BLOCKS_MAGIC) || data.get(..BODY_AT).and_then(linked::header_in).is_some()
+    [MAGIC, BLOCKS_MAGIC, PACKED_MAGIC].into_iter().any(is_own)
+        || data.get(..BODY_AT).and_then(linked::header_in).is_some()
 }
 
 /// Magic of an intact header of an unknown version.
@@ -55,7 +56,7 @@ pub(super) fn unknown_header(data: &[u8]) -> Option<[u8; 8]> {
     let header: &[u8; 24] = data.first_chunk()?;
     let magic = *header.first_chunk::<8>()?;
     let is_intact = crc32fast::hash(&header[..20]).to_le_bytes() == header[20..];
-    (is_intact && ![MAGIC, BLOCKS_MAGIC, LINKABLE_MAGIC].contains(&magic)).then_some(magic)
+    (is_intact && ![MAGIC, BLOCKS_MAGIC, PACKED_MAGIC, LINKABLE_MAGIC].contains(&magic)).then_some(magic)
 }
 
 /// The segment file of a job.
@@ -411,9 +412,11 @@ pub(crate) fn erase(target: &Target, blocks: Option<&Blocks>, at: u64, len: u64)
         return Ok(());
     }
     let content = target.content(file.as_ref(), all)?;
-    if let Data::Blocks(blocks) = Data::open(&target.pool, &path, target.id, content)? {
+    match Data::open(&target.pool, &path, target.id, content)? {
         // The segment was rewritten, but the last checkpoint still refers to this file.
-        return blocks.erase(target.disk.as_ref(), at, len);
+        Data::Blocks(blocks) => return blocks.erase(target.disk.as_ref(), at, len),
+        Data::Packed(packed) => return packed.erase(target, at),
+        Data::Plain(_) | Data::Lazy(_) => {}
     }
     let len = usize::try_from(file.len()?.saturating_sub(at).min(len)).unwrap_or(0);
     file.write_at(&mut [IoSlice::new(&vec![ERASED; len])], at)?;

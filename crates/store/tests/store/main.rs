@@ -6,6 +6,7 @@ mod disk;
 mod erase;
 mod folders;
 mod linked;
+mod offload;
 mod purged;
 mod relaxed;
 mod replicas;

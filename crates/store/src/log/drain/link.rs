@@ -85,7 +85,7 @@ impl StreamLog {
         }
     }
 
-    pub(super) const fn first_unassigned(&self) -> Seq {
+    pub(crate) const fn first_unassigned(&self) -> Seq {
         Seq(self.tail_base.0 + self.tail_assigned as u64)
     }
 
@@ -93,6 +93,9 @@ impl StreamLog {
     /// any.
     pub(super) fn assign_linked(&mut self) -> bool {
         let from = self.first_unassigned();
+        if self.stubs.seqs.end() > from {
+            return false;
+        }
         let open = self.segments.back().filter(|s| !s.sealed && s.end() == from);
         let open = open.and_then(|s| Some((s.source.as_ref()?, s.len)));
         let mut live = (from.0..u64::MAX).zip(self.tail.range(self.tail_assigned..));

@@ -64,6 +64,9 @@ impl StreamLog {
         // The size of damaged messages is unknown, so they add nothing to the total.
         self.state.bytes = bytes;
         self.segments = segments;
+        if !self.stubs.seqs.is_empty() {
+            self.recount_stubs();
+        }
         self.mark_unindexed();
     }
 
@@ -85,6 +88,10 @@ impl StreamLog {
                 continue;
             };
             bytes += self.accounted(record);
+            if record.is_stub() && self.stubs.seqs.is_empty() {
+                // No checkpoint lists the stubs. This one makes the recount find them all.
+                self.stubs.seqs.push(seq..seq.next());
+            }
             self.index_subject(record.subject(), seq)?;
             self.track_ttl(seq, record);
         }

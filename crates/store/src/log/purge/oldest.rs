@@ -8,6 +8,7 @@ use natterjack_subject::FilterSet;
 use crate::ids::Seq;
 use crate::log::StreamLog;
 use crate::log::read::spans::slot_of;
+use crate::record::stub_stride;
 use crate::segment::Segment;
 use crate::segment::index::postings::Postings;
 use crate::segment::index::sizes::{RecordSize, RecordSizes};
@@ -238,9 +239,18 @@ impl Removal<'_> {
         {
             self.done
                 .add(message.size.accounted(log.accounted_as, subject.len()));
-            segment.live_bytes = segment
-                .live_bytes
-                .saturating_sub(message.size.stride(subject.len()));
+            let mut stride = message.size.stride(subject.len());
+            if log
+                .stubs
+                .seqs
+                .contains(Seq(segment.base.0.saturating_add(message.slot.into())))
+            {
+                let offloaded = message.size.len() as u64;
+                segment.offloaded_bytes = segment.offloaded_bytes.saturating_sub(offloaded);
+                log.stubs.bytes = log.stubs.bytes.saturating_sub(offloaded);
+                stride = stub_stride(subject.len()) as u64;
+            }
+            segment.live_bytes = segment.live_bytes.saturating_sub(stride);
             taken = taken.saturating_add(1);
         }
         let (run, base) = (&run[..taken], segment.base.0);

@@ -85,6 +85,12 @@ impl ReadCache {
         (!self.records.is_empty()).then(|| self.period_end_ns())
     }
 
+    /// Drops the records before `seq`.
+    pub(crate) fn drop_before(&mut self, seq: Seq) {
+        let before = self.records.partition_point(|(cached, _)| *cached < seq);
+        self.evict((self.records.len() - before) as u64);
+    }
+
     pub(crate) fn clear(&mut self) {
         self.evict(0);
     }

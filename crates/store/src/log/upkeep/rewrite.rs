@@ -1,5 +1,6 @@
 //! Compaction: rewrites sealed segments without their deleted messages, one at a time. The same job merges small
-//! compressed blocks, encrypts segments from before the store had a key, and [restores](super::restore) damaged messages.
+//! compressed blocks, encrypts segments from before the store had a key, [restores](super::restore) damaged messages,
+//! and [offloads](super::offload).
 //!
 //! 1. The owner picks a segment, and passes its data and a copy of its deleted set to the worker.
 //! 2. The worker writes the live records to a file of the next generation, syncs it, and writes its index. Every
@@ -11,21 +12,26 @@
 //! A crash before that checkpoint leaves the old generation in use, and the new files are removed as strays after the
 //! stream is opened. A crash after it leaves the old files as strays instead.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::offload::{Converted, Written};
+use super::restore::Replaced;
 use crate::disk::is_full;
 use crate::ids::Seq;
 use crate::log::checkpoint::Erase;
 use crate::log::drain::RETRY_NS;
+use crate::log::read::spans::slot_of;
 use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::record::RecordView;
 use crate::segment::data::Data;
-use crate::segment::write::{self, Sealed};
-use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
+use crate::segment::write::{self, Sealed, Target};
+use crate::segment::{HOLE, RECORDS_AT, Segment, SegmentId, index, packed};
 use crate::traits::MsgStore as _;
 use crate::worker::Outcome;
 
@@ -43,13 +49,53 @@ pub(crate) struct RewriteJob {
     new: SegmentId,
     /// Free space that the job needs, bytes.
     space: u64,
-    /// The slots of the damaged messages that it replaces.
-    restored: Vec<usize>,
-    outcome: Outcome<io::Result<Sealed>>,
+    /// The slots of the copies that it writes.
+    restored: Vec<(usize, Replaced)>,
+    /// The messages that it turns into stubs.
+    pub(crate) offloads: Range<Seq>,
+    /// The new files, and their records if stubs are involved.
+    outcome: Outcome<io::Result<(Sealed, Option<Vec<Written>>)>>,
+}
+
+/// The worker's part of a rewrite.
+struct Rewrite {
+    /// `None` for a memory segment.
+    target: Option<Target>,
+    segment: Segment,
+    copies: BTreeMap<usize, Bytes>,
+    /// Number of leading slots that become stubs; `None` if no stubs are involved.
+    offloaded: Option<usize>,
+}
+
+impl Rewrite {
+    fn run(mut self) -> io::Result<(Sealed, Option<Vec<Written>>)> {
+        let segment = &self.segment;
+        let mut slots = None;
+        if let Some(offloaded) = self.offloaded {
+            let mut converted = Converted::of(segment, &self.copies, offloaded);
+            if let Some(target) = self.target.as_ref().filter(|_| !converted.has_full) {
+                let packed = packed::write(target, converted.packer, segment.slots)?;
+                return Ok((packed, Some(converted.slots)));
+            }
+            converted.add_stubs_to(&mut self.copies, segment.base)?;
+            slots = Some(converted.slots);
+        }
+        let offset = |slot| segment.offset(slot).and_then(|at| u32::try_from(at).ok());
+        let offsets: Vec<u32> = (0..segment.slots).map(|n| offset(n).unwrap_or(HOLE)).collect();
+        let Some(target) = &self.target else {
+            return Ok((rewrite_memory(segment, &offsets, &self.copies)?, slots));
+        };
+        let sealed = write::rewrite(target, &segment.data, &offsets, &segment.deleted, &self.copies);
+        let sealed = sealed.inspect_err(|_| {
+            // The partial file may have filled the disk. If this fails, it is removed at the next open.
+            let _ignored = target.disk.remove(&target.data_path());
+        })?;
+        Ok((sealed, slots))
+    }
 }
 
 /// Returns the id of the segment that replaces `old`.
-const fn rewritten(old: SegmentId) -> SegmentId {
+pub(super) const fn rewritten(old: SegmentId) -> SegmentId {
     SegmentId {
         base: old.base,
         generation: old.generation + 1,
@@ -80,12 +126,15 @@ impl StreamLog {
         self.storage == Storage::File && segment.base <= self.state.first_seq && (is_costly || frees_little)
     }
 
-    /// Starts to rewrite one segment that is sparse, split into small blocks, or unencrypted in an encrypted store.
+    /// Starts to rewrite one segment that is sparse, offloaded, split into small blocks, or unencrypted in an encrypted store.
     pub(super) fn start_rewrite(&mut self, now_ns: i64) {
         self.jobs.rewrite_retry_ns.take_if(|due_ns| *due_ns <= now_ns);
         // A rewrite takes space before it frees any, so the checkpoint that removes obsolete files goes first.
         let awaits_checkpoint = self.context.journal.is_low() && self.has_obsolete_files();
-        if self.jobs.rewriting.is_some() || self.jobs.rewrite_retry_ns.is_some() || awaits_checkpoint {
+        // A snapshot has no checkpoint before its end, and its stubs take much less space once they are packed.
+        let installs_stubs = self.jobs.truncations > 0 && !self.stubs.seqs.is_empty();
+        let is_busy = self.jobs.rewriting.is_some() || self.jobs.merging.is_some();
+        if is_busy || self.jobs.rewrite_retry_ns.is_some() || awaits_checkpoint && !installs_stubs {
             return;
         }
         let only_sparse = self.context.journal.is_full();
@@ -100,54 +149,73 @@ impl StreamLog {
             s.sealed
                 && s.live() > 0
                 && s.end() <= self.tail_base
-                && (sparse || self.has_copies(s) || !only_sparse && (must_encrypt && !s.data.is_encrypted() || is_fragmented()))
+                && (!awaits_checkpoint || self.has_only_stubs(s))
+                && (sparse || self.has_copies(s) || self.should_offload(s) || !only_sparse && (must_encrypt && !s.data.is_encrypted() || is_fragmented()))
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
                 // An interrupted rewrite may have left a file of that name, and the next checkpoint would then remove
                 // the new file.
                 && !self.is_garbage(rewritten(s.id()))
         };
-        let Some((_, segment)) = self.segments.iter().enumerate().find(wanted) else {
-            return self.jobs.rewrite_space.clear();
-        };
-        let offsets: Vec<u32> = (0..segment.slots)
-            .map(|n| {
-                segment
-                    .offset(n)
-                    .and_then(|o| u32::try_from(o).ok())
-                    .unwrap_or(HOLE)
-            })
-            .collect();
-        let (data, deleted) = (segment.data.clone(), segment.deleted.clone());
+        let mut wanted = self
+            .segments
+            .iter()
+            .enumerate()
+            .filter(wanted)
+            .map(|(_, s)| s)
+            .peekable();
+        let first = wanted.peek().copied();
+        // A rewrite that fails for lack of space must not hold up offloading, which needs little and frees much.
+        let is_short = self.context.journal.is_low() && self.offload.before > self.state.first_seq;
+        let freeing = is_short
+            .then(|| wanted.find(|s| self.should_offload(s)))
+            .flatten();
+        match freeing.or(first) {
+            Some(segment) => self.jobs.rewriting = Some(self.submit_rewrite(segment)),
+            None => self.jobs.rewrite_space.clear(),
+        }
+    }
+
+    fn submit_rewrite(&self, segment: &Segment) -> RewriteJob {
         let copies = self.copies_for(segment);
-        let restored = copies.keys().copied().collect();
-        let old = segment.id();
-        let new = rewritten(old);
-        let target = self.target(new);
-        let memory = self.storage == Storage::Memory;
+        let restored = copies.keys().map(|slot| (*slot, self.replaced(segment, *slot)));
+        let restored = restored.collect();
+        let (old, new) = (segment.id(), rewritten(segment.id()));
+        let offloads = segment.base..self.offload.before.clamp(segment.base, segment.end());
+        let has_stubs = !offloads.is_empty()
+            || self.has_stubs(segment)
+            || copies.values().any(|copy| RecordView::trusted(copy).is_stub());
         // Only a checkpoint frees the old file, and it first writes the buffered messages, so they need space too.
         let buffered = self.undrained.bytes() + self.member.as_ref().map_or(0, |log| log.unapplied_bytes());
-        let space = segment.live_bytes + buffered + segment.live_bytes.min(MARGIN_BYTES_MAX);
-        let outcome = self
-            .worker
-            .submit_as(self.priority(!copies.is_empty() || memory), move || {
-                if memory {
-                    rewrite_memory(&data, &offsets, &deleted, new.base)
-                } else if target.lacks_space(space) {
-                    Err(io::ErrorKind::StorageFull.into())
-                } else {
-                    write::rewrite(&target, &data, &offsets, &deleted, &copies).inspect_err(|_| {
-                        // The partial file may have filled the disk. If this fails, it is removed at the next open.
-                        let _ignored = target.disk.remove(&target.data_path());
-                    })
-                }
-            });
-        self.jobs.rewriting = Some(RewriteJob {
+        let space = if has_stubs {
+            self.offloaded_size(segment) + copies.values().map(|copy| copy.len() as u64).sum::<u64>()
+        } else {
+            segment.live_bytes + buffered + segment.live_bytes.min(MARGIN_BYTES_MAX)
+        };
+        let priority = self.priority(!copies.is_empty() || self.storage == Storage::Memory);
+        let rewrite = Rewrite {
+            target: (self.storage == Storage::File).then(|| self.target(new)),
+            segment: segment.snapshot(),
+            copies,
+            offloaded: has_stubs.then(|| slot_of(offloads.end.0, segment.base)),
+        };
+        let outcome = self.worker.submit_as(priority, move || {
+            if rewrite
+                .target
+                .as_ref()
+                .is_some_and(|target| target.lacks_space(space))
+            {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            rewrite.run()
+        });
+        RewriteJob {
             old,
             new,
             space,
             restored,
+            offloads,
             outcome,
-        });
+        }
     }
 
     pub(crate) fn collect_rewritten(&mut self, now_ns: i64) {
@@ -158,10 +226,11 @@ impl StreamLog {
             return;
         };
         self.jobs.rewrite_space.clear();
-        let sealed = match outcome {
-            Ok(sealed) => sealed,
+        match outcome {
+            Ok((sealed, slots)) => self.install_rewritten(&job, sealed, slots.as_deref()),
             Err(error) => {
-                if is_full(&error) && self.context.journal.is_full() {
+                let only_offloads = !job.offloads.is_empty() && job.restored.is_empty();
+                if is_full(&error) && (self.context.journal.is_full() || only_offloads) {
                     // This may be the only way to free space, so it gets the reserve.
                     self.jobs.rewrite_space.add(job.space);
                     self.context.journal.notify_disk_full();
@@ -171,43 +240,41 @@ impl StreamLog {
                     self.group
                 ));
                 self.jobs.rewrite_retry_ns = Some(now_ns.saturating_add(RETRY_NS));
-                return;
             }
-        };
-        let dir = self.dir.clone();
+        }
+    }
+
+    fn install_rewritten(&mut self, job: &RewriteJob, sealed: Sealed, slots: Option<&[Written]>) {
         let Some(n) = self.segments.iter().position(|s| s.id() == job.old) else {
             return;
         };
-        let segment = &mut self.segments[n];
-        if self.storage == Storage::File {
-            self.jobs.garbage.extend(segment.paths(&dir));
-            self.jobs.garbage_bytes += segment.len;
+        self.retire(n);
+        if let Some(slots) = slots {
+            self.count_written(n, &sealed, slots, job.offloads.end);
         }
+        let segment = &mut self.segments[n];
         let copied = self.jobs.erase.iter();
         let copied = copied.filter(|e| e.segment == job.old);
         let slot_at =
             |at: u64| (0..segment.slots).find(|n| segment.offset(*n).map(|o| o as u64 + 8) == Some(at));
         let copied: Vec<_> = copied.filter_map(|e| Some((*e, slot_at(e.at)?))).collect();
-        segment.generation = job.new.generation;
-        segment.data = sealed.data;
-        segment.source = None;
-        segment.index = Some(sealed.index);
-        segment.offsets = Offsets::Index;
-        segment.len = sealed.len;
+        segment.replace(job.new.generation, sealed);
+        let stride = |slot: usize| match slots {
+            Some(slots) => slots[slot].stride(),
+            None => segment.view(slot).map_or(0, |m| m.view().stride() as u64),
+        };
         // The new file includes messages erased during the rewrite, so overwrite them there too.
         for (erase, slot) in copied {
             if let Some(at) = segment.offset(slot) {
                 self.jobs.erase.push(Erase {
                     segment: job.new,
                     at: at as u64 + 8,
-                    ..erase
+                    len: stride(slot).checked_sub(8).unwrap_or(erase.len),
                 });
             }
         }
-        segment.live_bytes = (0..segment.slots)
-            .filter(|n| !segment.deleted.contains(*n))
-            .filter_map(|n| segment.view(n).map(|m| m.view().stride() as u64))
-            .sum();
+        let live = (0..segment.slots).filter(|slot| !segment.deleted.contains(*slot));
+        segment.live_bytes = live.map(stride).sum();
         self.bytes_since_checkpoint += segment.live_bytes;
         self.finish_restore(n, &job.restored);
         self.mark_dirty();
@@ -216,13 +283,9 @@ impl StreamLog {
 }
 
 /// Rewrites a memory segment like a file; its index stays in memory.
-fn rewrite_memory(
-    data: &Data,
-    offsets: &[u32],
-    deleted: &crate::segment::deleted::SlotSet,
-    base: Seq,
-) -> io::Result<Sealed> {
-    let (packed, new_offsets) = write::pack(data, offsets, deleted, &std::collections::BTreeMap::new());
+fn rewrite_memory(segment: &Segment, offsets: &[u32], copies: &BTreeMap<usize, Bytes>) -> io::Result<Sealed> {
+    let base = segment.base;
+    let (packed, new_offsets) = write::pack(&segment.data, offsets, &segment.deleted, copies);
     let mut bytes = vec![0; usize::try_from(RECORDS_AT).unwrap_or(0)];
     bytes.extend_from_slice(&packed);
     let len = bytes.len() as u64;

@@ -15,7 +15,7 @@ use crate::ids::Seq;
 use crate::log::{Storage, StreamLog, VERIFY_INTERVAL_NS};
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
-use crate::segment::{Offsets, Segment, SegmentId, Verified};
+use crate::segment::{Offsets, Segment, SegmentId, Verified, write};
 use crate::worker::{Outcome, Priority};
 
 /// Minimum time between verifications that are asked for. A peer keeps asking while it lacks a message.
@@ -183,9 +183,16 @@ impl StreamLog {
             let all = usize::try_from(file.len()?).unwrap_or(0);
             let content = context.pool.content(&path, file.as_ref(), all)?;
             copy.data = Data::open(&context.pool, &path, copy.id(), content)?.up_to(len);
+            // A packed segment has no index file.
+            let is_packed = copy.data.packed().is_some();
+            if is_packed {
+                copy.offsets = Offsets::Ram(Arc::new(write::scan(&copy.data, copy.base, len)));
+            }
             let damaged = damaged_slots(&copy);
             if damaged.is_empty()
-                && let Ok(index) = context.disk.open_existing(&index_path)
+                && let Ok(index) = context
+                    .disk
+                    .open_existing(if is_packed { &path } else { &index_path })
             {
                 index.set_modified_ns(now_ns);
             }

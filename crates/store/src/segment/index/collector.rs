@@ -13,6 +13,7 @@ use crate::ids::Seq;
 use crate::record::{self, RecordView};
 use crate::segment::RECORDS_AT;
 use crate::sorted::order;
+use crate::stubs::Stub;
 
 /// Average size from which records are large, bytes.
 const LARGE_BYTES: u64 = 1024;
@@ -65,6 +66,17 @@ impl SubjectCollector {
         if with_meta {
             self.metas.extend(RecordMeta::of(record, entry));
         }
+    }
+
+    /// Adds the stub in `slot`, and returns its subject's entry, which may be `known` already. Slots must ascend.
+    pub(crate) fn add_stub(&mut self, stub: Stub<'_>, known: Option<u32>, slot: u32) -> u32 {
+        self.sizes.push(RecordSize::of_body(stub.size));
+        let Some(n) = known else {
+            return self.add(stub.subject, slot);
+        };
+        self.entries[n as usize].count += 1;
+        self.records.push((n, slot));
+        n
     }
 
     /// Adds `slot` to the subject, and returns the subject's entry. Slots must ascend.

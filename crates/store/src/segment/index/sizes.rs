@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::log::{Storage, accounted};
-use crate::record::{ALIGN, FIXED_BYTES, RecordView, flags};
+use crate::record::{ALIGN, BodySize, FIXED_BYTES, RecordView, flags};
 
 const HAS_TTL: u32 = 1;
 const HAS_HEADERS: u32 = 2;
@@ -15,26 +15,26 @@ const LEN_SHIFT: u32 = 2;
 pub(crate) struct RecordSize(pub(super) u32);
 
 impl RecordSize {
+    /// A stub has the size of the message that it stands for.
     pub(super) fn of(record: RecordView<'_>) -> Self {
-        let len = u32::try_from(record.headers().len() + record.payload().len()).unwrap_or(u32::MAX);
         let ttl = if record.flags() & flags::TTL == 0 {
             0
         } else {
             HAS_TTL
         };
-        let headers = if record.headers().is_empty() {
-            0
-        } else {
-            HAS_HEADERS
-        };
-        Self(len << LEN_SHIFT | headers | ttl)
+        Self(Self::of_body(record.body_size()).0 | ttl)
     }
 
-    const fn len(self) -> usize {
+    pub(super) const fn of_body(size: BodySize) -> Self {
+        Self(size.0 << 1)
+    }
+
+    /// Length of the headers and payload, bytes.
+    pub(crate) const fn len(self) -> usize {
         (self.0 >> LEN_SHIFT) as usize
     }
 
-    /// Size of the record with padding, bytes.
+    /// Size of the record with padding, bytes, unless it is a stub.
     pub(crate) const fn stride(self, subject_len: usize) -> u64 {
         let ttl = if self.0 & HAS_TTL == 0 {
             0

@@ -1,5 +1,7 @@
 //! Tests of an R3 stream in one process: three servers with a store each, whose raft members are connected in memory.
 
+mod cold;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;

@@ -185,6 +185,10 @@ fn status_error(code: u16, text: &str) -> CallError {
             err_code: natterjack_jsapi::errors::NO_MESSAGE_FOUND.err_code,
             description,
         }),
+        500 if text == "Tier Unavailable" => CallError::Api(ApiError {
+            description,
+            ..natterjack_jsapi::errors::CLUSTER_NOT_AVAIL
+        }),
         503 => CallError::Request(RequestError::NoResponders),
         _ => CallError::Api(ApiError {
             code,

@@ -115,6 +115,12 @@ call_errors! {
     StepDownError
     /// An error while removing a peer from a stream.
     RemovePeerError
+    /// An error while getting the state of a stream's tier, or dropping its lost messages.
+    TierStatusError
+    /// An error while listing the streams of a tier.
+    ListTierError
+    /// An error while restoring streams from a tier.
+    RestoreFromTierError
     /// An error from a raw API request.
     ApiRequestError
 }
@@ -208,6 +214,9 @@ pub enum PullError {
     /// This many messages were dropped because the reader was too slow. They will be redelivered.
     #[error("{0} messages dropped by a slow reader")]
     Dropped(u64),
+    /// A pull without waiting has ended because the next message is offloaded, and its tier has not returned it in time.
+    #[error("the next message has not arrived from the stream's tier")]
+    TierUnavailable,
 }
 
 impl PullError {
@@ -216,7 +225,7 @@ impl PullError {
     pub const fn is_final(&self) -> bool {
         match self {
             Self::Invalid(_) | Self::Subscribe(_) | Self::Send(_) | Self::Status { .. } => true,
-            Self::NoResponders | Self::HeartbeatMissed | Self::Dropped(_) => false,
+            Self::NoResponders | Self::HeartbeatMissed | Self::Dropped(_) | Self::TierUnavailable => false,
         }
     }
 }

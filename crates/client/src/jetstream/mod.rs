@@ -18,6 +18,7 @@ mod publish;
 mod pull;
 mod push;
 pub mod stream;
+pub mod tier;
 mod time;
 
 use std::sync::Arc;

@@ -12,6 +12,8 @@ use crate::jetstream::error::PullError;
 
 /// How long after a pull's expiry the client still waits for the server.
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
+/// Extra time for a `no_wait` pull. With the grace, it outlasts the 4 s that a server waits for an offloaded message.
+const TIER_WAIT: Duration = Duration::from_secs(3);
 /// Pulls shorter than this have no heartbeat by default.
 const HEARTBEAT_MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// Message limit of a batch that is limited by bytes.
@@ -130,7 +132,15 @@ impl PullConsumer {
         let request = options.pull_request()?;
         let (inbox, mut subscription) = self.open_inbox(request.batch)?;
         self.send_pull(&inbox, request).await?;
-        let deadline = Instant::now() + request.expires + EXPIRY_GRACE;
+        let expiry = Instant::now()
+            + if request.no_wait {
+                TIER_WAIT
+            } else {
+                request.expires
+            };
+        let deadline = expiry + EXPIRY_GRACE;
+        // Without an offloaded message, a server ends a `no_wait` pull at once, or with 404.
+        let is_cold = |code| request.no_wait && code == 408 && Instant::now() >= expiry;
         let mut deliveries = Vec::new();
         while deliveries.len() < request.batch {
             let heartbeat_deadline = if request.heartbeat.is_zero() {
@@ -151,6 +161,9 @@ impl PullConsumer {
                         code: 409,
                         description: TOO_LARGE.to_owned(),
                     },
+                    Signal::Ended(_) if message.status().is_some_and(|(code, _)| is_cold(code)) => {
+                        PullError::TierUnavailable
+                    }
                     Signal::Ended(_) | Signal::LeaderLost => break,
                     Signal::Unpinned => {
                         self.unpin();

@@ -17,6 +17,7 @@ mod queries;
 pub mod stream;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 pub use differences::{Difference, differences, strip_server_metadata};
 pub use impact::{Count, Effect, Impact, thousands};

@@ -30,7 +30,7 @@ pub(crate) fn parse<T: GoFields + Default>(value: &Value) -> Result<T, JsonError
     json::from_slice(value.to_string().as_bytes())
 }
 
-async fn request(api: &impl Api, call: &str, stream: &str, body: Value) -> Option<Value> {
+pub(crate) async fn request(api: &impl Api, call: &str, stream: &str, body: Value) -> Option<Value> {
     let call = format!("{call}.{stream}");
     let response = api.call(&call, &body).await?;
     response["error"].is_null().then_some(response)

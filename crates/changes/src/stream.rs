@@ -7,8 +7,8 @@ use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::Value;
 
 use crate::impact::{Count, Impact, plural, thousands};
-use crate::interest;
 use crate::queries::{self, Api, parse};
+use crate::{interest, tier};
 
 /// The API level of nats-server 2.15.
 const LEVEL_OF_2_15: u32 = 5;
@@ -46,6 +46,7 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
     let of = format!("its {}", plural(stored, "message"));
     impact.add_replicas(old.num_replicas, new.num_replicas, &of);
     add_irreversible(old, &new, &mut impact);
+    tier::add_edit(api, old, &new, &mut impact).await;
     Ok(impact)
 }
 
@@ -289,13 +290,14 @@ pub async fn purge(api: &impl Api, info: &Value, request: &Value) -> Result<Impa
 ///
 /// # Errors
 /// If `info` has a value of the wrong type.
-pub fn delete(info: &Value) -> Result<Impact, JsonError> {
-    let state = parse::<StreamInfo>(info)?.state;
+pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
+    let StreamInfo { config, state, .. } = parse(info)?;
     let mut impact = Impact {
         deleted: Count::Exactly(state.messages),
         effects: Vec::new(),
     };
     let consumers = plural(state.consumer_count, "consumer");
     impact.add("", format!("deletes {} and {consumers}", impact.deleted));
+    tier::add_deletion(api, &config, &mut impact).await;
     Ok(impact)
 }

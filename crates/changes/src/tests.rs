@@ -97,6 +97,40 @@ fn irreversible_settings_count_only_when_they_change() {
     assert!(edit(&json!({}), &json!({"num_replicas": 3})).is_harmless());
 }
 
+/// A server whose stream has this tier status.
+struct Tiered(Value);
+
+impl Api for Tiered {
+    async fn call(&self, call: &str, _: &Value) -> Option<Value> {
+        call.starts_with("STREAM.TIER.").then(|| self.0.clone())
+    }
+}
+
+#[test]
+fn the_backup_goes_with_the_stream_or_its_tier() {
+    let with_tier = |tier| json!({"metadata": {"natterjack.tier": tier}});
+    let (cold, none, plain) = (with_tier("cold"), with_tier("none"), json!({}));
+    assert!(
+        edit(&cold, &none)
+            .to_string()
+            .ends_with("backup in the tier cold")
+    );
+    for (old, new) in [(&cold, &plain), (&none, &none), (&plain, &none), (&none, &cold)] {
+        assert!(edit(old, new).is_harmless(), "{old} to {new}");
+    }
+    for (state, effects) in [("ok", 1), ("fenced", 0)] {
+        let by_policy = Tiered(json!({"tier": "cold", "state": state}));
+        assert_eq!(
+            now(stream::edit(&by_policy, &info(&plain), &none)).effects.len(),
+            effects
+        );
+        assert_eq!(
+            now(stream::delete(&by_policy, &info(&plain))).effects.len(),
+            1 + effects
+        );
+    }
+}
+
 #[test]
 fn consumer_edits_that_lose_something() {
     let info = json!({"config": {"filter_subject": "a.*", "num_replicas": 3}, "num_ack_pending": 2});

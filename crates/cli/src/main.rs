@@ -26,6 +26,7 @@ mod server;
 mod session;
 mod stream;
 mod subscribe;
+mod tier;
 mod tools;
 mod tree;
 mod view;

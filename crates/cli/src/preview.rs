@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use natterjack_changes::{self as changes, Api, Impact};
 use natterjack_jsapi::errors::{CONSUMER_NOT_FOUND, STREAM_NOT_FOUND};
+use natterjack_jsapi::extensions::tier::STREAM_TIER;
 use serde_json::Value;
 
 use crate::input::prompt;
@@ -19,6 +20,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Api for Session {
     async fn call(&self, call: &str, body: &Value) -> Option<Value> {
+        if call.starts_with(STREAM_TIER) {
+            return crate::tier::lookup(self, call).await;
+        }
         self.api(call, body).await.ok()
     }
 }
@@ -63,9 +67,8 @@ pub(crate) async fn confirm_lookup<T: Display>(
 /// Asks whether to delete `stream`.
 pub(crate) async fn confirm_deletion(session: &Session, what: &str, stream: &str) -> anyhow::Result<()> {
     let lookup = async {
-        Ok(changes::stream::delete(
-            &crate::stream::info(session, stream).await?,
-        )?)
+        let info = crate::stream::info(session, stream).await?;
+        Ok(changes::stream::delete(session, &info).await?)
     };
     confirm_lookup(session, what, lookup).await
 }

@@ -11,7 +11,7 @@ use crate::session::Session;
 use crate::stream::{self, backup, restore};
 use crate::tools::{convert, dev, error_codes, jwt, manual};
 use crate::{
-    audit, auth, backups, bench, consumer, contexts, doctor, kv, migrate, schema, server, subscribe,
+    audit, auth, backups, bench, consumer, contexts, doctor, kv, migrate, schema, server, subscribe, tier,
 };
 
 /// Runs the command the arguments name.
@@ -61,6 +61,7 @@ pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
         "service" => service::run(session, path).await?,
         "stream" => stream::run(session, path).await?,
         "subscribe" => subscribe::run(session).await?,
+        "tier" => tier::run(session, path).await?,
         "top" => top::run(session).await?,
         "trace" => trace::run(session).await?,
         "traffic" => traffic::run(session).await?,

@@ -143,10 +143,13 @@ impl Session {
             Err(error) => return Err(error.context(format!("{call} failed"))),
         };
         parse_response(reply.payload()).map_err(|error| {
-            if is_api_error(&error, NO_META_LEADER) {
-                error.context("the cluster has no meta leader")
-            } else {
+            // The errors of tiers name their own cause.
+            if !is_api_error(&error, NO_META_LEADER) || call.starts_with("TIER.") {
                 error
+            } else if call.starts_with("STREAM.MSG.GET.") {
+                error.context("the message cannot be read now: its tier is unavailable, or the cluster has no meta leader")
+            } else {
+                error.context("the cluster has no meta leader")
             }
         })
     }

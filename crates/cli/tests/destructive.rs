@@ -22,7 +22,7 @@ const OTHERS: &str = "account backup, audit analyze, auth operator keys rm, auth
     bench js fetch, consumer redrive, consumer skip, consumer pause, consumer resume, consumer unpin, \
     consumer cluster step-down, consumer cluster evacuate, context rm, migrate, server cluster balance, \
     server cluster evacuate, server cluster step-down, server cluster peer-remove, server cluster rescue, \
-    server config reload, stream gaps, stream cluster step-down, stream cluster cancel-move, stream cluster evacuate";
+    server config reload, stream gaps, stream tier, stream cluster step-down, stream cluster cancel-move, stream cluster evacuate";
 
 /// Command lines, and what they say.
 const LOSSES: &[(&str, &str)] = &[

@@ -10,6 +10,7 @@ pub mod server;
 pub mod stream;
 #[cfg(test)]
 mod tests;
+pub mod tier;
 
 use natterjack_jsapi::{GoTime, Nanos};
 use serde::{Deserialize, Serialize};

@@ -100,6 +100,15 @@ rules! {
     DATA_LOST "data_lost", "lost data", Critical, Stream,
         ["has lost data", "have lost data"],
         "Restore it from a backup, or have its publishers send their messages again.";
+    TIER_FAILING "tier_failing", "failing tiers", Critical, Stream,
+        ["has a failing tier", "have a failing tier"],
+        "Check the bucket, its credentials and the tier's key. The server keeps trying; meanwhile the disk fills, and readers of offloaded messages wait.";
+    TIER_FENCED "tier_fenced", "fenced streams", Warning, Stream,
+        ["is no longer saved to its tier", "are no longer saved to their tier"],
+        "Decide which copy counts. To use the bucket's, delete this stream and restore it. To keep this one, set its tier to none and back.";
+    TIER_UNSAVED "tier_unsaved", "unsaved streams", Warning, Stream,
+        ["is overdue for saving", "are overdue for saving"],
+        "Check that the bucket works, and that the network to it keeps up with the publishers. A restore would lack the unsaved changes.";
     OFFLINE_REPLICAS "offline_replicas", "offline replicas", Warning, Stream,
         ["has an offline replica", "have an offline replica"],
         "Bring the servers back online.";

@@ -146,3 +146,17 @@ fn a_certificate_is_reported_from_14_days_before_its_end() {
     assert_eq!(cause(14), "");
     assert!(cause(13).contains("leaf port expires in 13 days") && cause(-1).contains("has expired"));
 }
+
+#[test]
+fn a_stream_is_overdue_after_two_intervals_and_a_round() {
+    let mut status = natterjack_jsapi::extensions::tier::TierStatus::default();
+    status.upload_interval = Nanos(300 * SECOND);
+    for (state, seconds, expected) in [
+        ("ok", 615, &[][..]),
+        ("ok", 616, &["tier_unsaved"]),
+        ("fenced", 616, &["tier_fenced"]),
+    ] {
+        (status.state, status.unsaved_age) = (state.into(), Nanos(seconds * SECOND));
+        assert_eq!(ids(&tier::examine(&status)), expected);
+    }
+}

@@ -160,6 +160,27 @@ groups:
         annotations:
           summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' has messages on {{ $labels.instance }} that cannot be read."
           runbook: findings.md#damaged_messages
+      - alert: NatterjackTierFailing
+        expr: max by (job, account, stream) (natterjack_finding{finding="tier_failing"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' cannot be saved to its tier or read from it, or has lost messages there."
+          runbook: findings.md#tier_failing
+      - alert: NatterjackTierFenced
+        expr: max by (job, account, stream) (natterjack_finding{finding="tier_fenced"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' is fenced, and no longer saved to its tier."
+          runbook: findings.md#tier_fenced
+      - alert: NatterjackTierUnsaved
+        expr: max by (job, account, stream) (natterjack_finding{finding="tier_unsaved"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' has changes that are overdue for saving."
+          runbook: findings.md#tier_unsaved
       - alert: NatterjackStreamUnderReplicated
         expr: max by (job, account, stream) (natterjack_finding{finding="offline_replicas"})
         for: 5m

@@ -47,6 +47,7 @@ pub(super) enum Inspect {
     Streams,
     Stream,
     StreamGaps,
+    StreamTier,
     Consumers,
     Consumer,
     Explain,
@@ -73,6 +74,7 @@ impl Inspect {
             Self::Streams => "stream report",
             Self::Stream => "stream info {}",
             Self::StreamGaps => "stream gaps {}",
+            Self::StreamTier => "stream tier {}",
             Self::Consumers => "consumer report {}",
             Self::Consumer => "consumer info {}",
             Self::Explain => "consumer explain {}",
@@ -231,7 +233,7 @@ mod tests {
             let path = run_in_shell(&line).path;
             let only_reads = path
                 .split(' ')
-                .any(|word| ["info", "report", "gaps", "rtt", "explain"].contains(&word));
+                .any(|word| ["info", "report", "gaps", "rtt", "explain", "tier"].contains(&word));
             assert_eq!(only_reads, check.remedy.command.effect().is_none(), "{line}");
         }
     }

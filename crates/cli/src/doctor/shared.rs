@@ -21,6 +21,9 @@ fn describe(rule: &Rule) -> (Source, Command) {
         (rules::STREAM_UNAVAILABLE, _) => (Source::Streams, Inspect::Streams),
         (rules::REFUSED_PUBLISHES, _) => (Source::Refusals, Inspect::Stream),
         (rules::DATA_LOST, _) => (Source::Servers, Inspect::Stream),
+        (rules::TIER_FAILING | rules::TIER_FENCED | rules::TIER_UNSAVED, _) => {
+            (Source::Tiers, Inspect::StreamTier)
+        }
         (rules::OLD_WORK, _) => (Source::Streams, Inspect::Consumers),
         (rules::CONSUMER_UNAVAILABLE, _) => (Source::Consumers, Inspect::Streams),
         (
@@ -103,6 +106,13 @@ impl Found {
                 now: snapshot.now,
             });
             problems.extend(findings::stream::examine_damage(&stream.state));
+            problems.extend(
+                snapshot
+                    .tiers
+                    .get(&index)
+                    .into_iter()
+                    .flat_map(findings::tier::examine),
+            );
             if let Some(group) = &stream.cluster {
                 problems.extend(findings::replicas::examine(group, stream.config.num_replicas));
             }

@@ -14,7 +14,8 @@ use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::errors::CONSUMER_NOT_FOUND;
 use natterjack_jsapi::extensions::ConsumerStatus;
-use natterjack_jsapi::stream::StreamInfo;
+use natterjack_jsapi::extensions::tier::{STREAM_TIER, TierStatus};
+use natterjack_jsapi::stream::{Storage, StreamInfo};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -48,6 +49,8 @@ pub(super) enum Source {
     Consumers,
     /// The publishes that streams have refused.
     Refusals,
+    /// The state of the streams' tiers.
+    Tiers,
     /// What `CONSUMER.EXPLAIN` adds to the infos.
     Explanations,
 }
@@ -88,6 +91,7 @@ pub(super) struct Snapshot {
     pub(super) consumers: Vec<Owned<ConsumerInfo>>,
     /// By the index in `streams`.
     pub(super) refusals: BTreeMap<usize, Refusals>,
+    pub(super) tiers: BTreeMap<usize, TierStatus>,
     /// By the index in `consumers`, for those that need one.
     pub(super) explanations: BTreeMap<usize, (ConsumerStatus, Explanation)>,
     pub(super) unavailable_streams: Vec<Owned<Unavailable>>,
@@ -142,6 +146,7 @@ impl Snapshot {
         }
         for (source, basis) in [
             (Source::Refusals, Source::Streams),
+            (Source::Tiers, Source::Streams),
             (Source::Explanations, Source::Consumers),
         ] {
             if let Some(gap) = snapshot.gaps.get(&basis).cloned() {
@@ -198,6 +203,17 @@ impl Snapshot {
         for (index, response) in self.explain(session, Source::Refusals, calls).await {
             self.refusals
                 .extend(Refusals::deserialize(&response["refused"]).map(|refusals| (index, refusals)));
+        }
+        let on_disk = self
+            .streams
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, stream))| stream.config.storage == Storage::File);
+        let calls = on_disk
+            .map(|(index, (_, stream))| (index, format!("{STREAM_TIER}.{}", stream.config.name)))
+            .collect();
+        for (index, response) in self.explain(session, Source::Tiers, calls).await {
+            self.tiers.insert(index, from_value(&response)?);
         }
         let consumers = self
             .consumers

@@ -12,6 +12,8 @@ use crate::session::{Session, is_api_error, validate_name};
 
 /// Added to the pull's expiry, so that the server's status normally ends the wait before the local timeout.
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
+/// How long a server keeps a request without an expiry open for an offloaded message.
+const TIER_WAIT: Duration = Duration::from_secs(4);
 /// The errors with which a work queue refuses a consumer without acks.
 const NEEDS_ACKS: [u16; 2] = [10084, 10098];
 
@@ -24,6 +26,9 @@ pub(crate) struct Pull {
     replies: Subscription,
     /// Remaining messages and local deadline of the outstanding pull request.
     outstanding: Option<(u64, tokio::time::Instant)>,
+    /// The outstanding request asks for what is available, and has received nothing. Only 404 then means that there is no
+    /// more: callers would take any other end for the end of the data.
+    expects_answer: bool,
 }
 
 /// JetStream metadata of a delivered message.
@@ -80,6 +85,7 @@ impl Pull {
             client: client.clone(),
             inbox,
             outstanding: None,
+            expects_answer: false,
         })
     }
 
@@ -90,8 +96,8 @@ impl Pull {
             Some(wait) => request["expires"] = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX).into(),
             None => request["no_wait"] = true.into(),
         }
-        let deadline = tokio::time::Instant::now() + wait.unwrap_or_default() + EXPIRY_GRACE;
-        self.outstanding = Some((batch, deadline));
+        let deadline = tokio::time::Instant::now() + wait.unwrap_or(TIER_WAIT) + EXPIRY_GRACE;
+        (self.outstanding, self.expects_answer) = (Some((batch, deadline)), wait.is_none());
         self.client
             .publish_request(&self.subject, &self.inbox, serde_json::to_vec(&request)?)
             .await?;
@@ -107,6 +113,7 @@ impl Pull {
             let message = match tokio::time::timeout_at(deadline, self.replies.next()).await {
                 Ok(Some(message)) => message,
                 Ok(None) => bail!("the connection was lost"),
+                Err(_) if self.expects_answer => bail!("the consumer did not respond"),
                 Err(_) => {
                     self.outstanding = None;
                     return Ok(None);
@@ -114,10 +121,13 @@ impl Pull {
             };
             match message.status() {
                 None => {
-                    self.outstanding = Some((left - 1, deadline));
+                    (self.outstanding, self.expects_answer) = (Some((left - 1, deadline)), false);
                     return Ok(Some(message));
                 }
                 Some((100, _)) => {}
+                Some((408, text)) if self.expects_answer && text == "Request Timeout" => {
+                    bail!("the next message cannot be read now: its tier is unavailable");
+                }
                 Some((404 | 408, _)) => {
                     self.outstanding = None;
                     return Ok(None);

@@ -14,6 +14,7 @@ use crate::preview;
 use crate::session::{Session, from_value, is_api_error, validate_name};
 use crate::stream::config::placement;
 use crate::stream::show::{self, capitalize};
+use crate::tier;
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 const STORAGE: FieldType = FieldType::Keyword(&[
@@ -95,6 +96,7 @@ pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
         config["max_msgs_per_subject"] = (-1).into();
     }
     apply(&mut config, &session.args, kind)?;
+    tier::settings::check_server(session).await?;
     let info = session
         .api(&format!("STREAM.CREATE.{}", kind.stream(bucket)?), &config)
         .await?;
@@ -109,6 +111,7 @@ pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
     fields::strip_server_metadata(&mut old);
     let mut config = old.clone();
     apply(&mut config, &session.args, kind)?;
+    tier::settings::check_server(session).await?;
     preview::show_differences(session, &old, &config)?;
     let impact = natterjack_changes::stream::edit(session, &current, &config).await?;
     if !impact.is_harmless() {
@@ -121,7 +124,9 @@ pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
 }
 
 fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
+    let old = config.clone();
     fields::apply(config, args, FIELDS)?;
+    tier::settings::apply(config, &old, args)?;
     if !(1..=64).contains(&config["max_msgs_per_subject"].as_i64().unwrap_or(1)) && kind == Kind::KeyValue {
         bail!(
             "--history {}: must be between 1 and 64",

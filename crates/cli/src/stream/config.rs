@@ -142,7 +142,9 @@ pub(super) fn template(args: &Args) -> anyhow::Result<Value> {
 
 /// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
+    let old = config.clone();
     fields::apply(config, args, FIELDS)?;
+    crate::tier::settings::apply(config, &old, args)?;
     apply_mapping(config, args, "republish", "republish")?;
     apply_mapping(config, args, "transform", "subject_transform")?;
     if args.is_on("republish-headers") {

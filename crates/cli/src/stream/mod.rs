@@ -19,10 +19,9 @@ use serde_json::{Value, json};
 use crate::input::{fields, prompt};
 use crate::jetstream::listing::{self, Listing};
 use crate::permissions::Violation;
-use crate::preview;
 use crate::session::{Session, from_value, validate_name};
-
 use crate::view::{Cell, Table, human, outln};
+use crate::{preview, tier};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -44,6 +43,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream report" => report::run(session).await,
         "stream find" => report::find(session).await,
         "stream replay" => replay::run(session).await,
+        "stream tier" => tier::run(session, path).await,
         "stream backup" => backup::save(session).await,
         "stream restore" => restore::one(session).await,
         path if path.starts_with("stream template ") => template::run(session, path).await,
@@ -105,7 +105,16 @@ pub(crate) fn print(session: &Session, info: Value, only_state: bool) -> anyhow:
 
 pub(crate) async fn show(session: &Session, only_state: bool) -> anyhow::Result<()> {
     let name = select_stream(session).await?;
-    print(session, info(session, &name).await?, only_state)
+    let info = info(session, &name).await?;
+    if session.out.json || info["config"]["storage"] == "memory" {
+        return print(session, info, only_state);
+    }
+    let mut sheet = show::sheet(&from_value::<StreamInfo>(&info)?, only_state);
+    if let Some(status) = tier::status(session, &name).await {
+        sheet.section("Tiered Storage");
+        tier::rows(&mut sheet, &status);
+    }
+    session.out.sheet(&sheet)
 }
 
 async fn add(session: &Session) -> anyhow::Result<()> {
@@ -133,6 +142,7 @@ async fn create(session: &Session, config: Value) -> anyhow::Result<()> {
     if is_dry_run(session, &config)? {
         return Ok(());
     }
+    tier::settings::check_server(session).await?;
     let impact = natterjack_changes::stream::create(session, &config).await?;
     if !impact.is_harmless() {
         preview::confirm(session, &format!("create stream {name}"), impact)?;
@@ -164,7 +174,9 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         None => old.clone(),
     };
     new["name"] = name.as_str().into();
+    tier::settings::keep(&mut new, &old)?;
     config::apply(&mut new, args)?;
+    tier::settings::check_server(session).await?;
     fields::check_keywords(&new)?;
     if !preview::show_differences(session, &old, &new)? {
         return Ok(());

@@ -66,6 +66,13 @@ impl Progress {
         }
     }
 
+    /// Fills and ends the bar of work that is complete, although not all of it was counted.
+    pub(crate) fn complete(self) {
+        if let Some(state) = &self.state {
+            state.lock().done = self.total;
+        }
+    }
+
     fn draw(&self, done: u64) -> String {
         let total = self.total.max(done);
         let filled = (u128::from(done) * WIDTH as u128).checked_div(total.into());

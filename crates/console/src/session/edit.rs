@@ -140,7 +140,7 @@ pub(super) async fn preview_delete(
 ) -> Result<Value, Failure> {
     let info = info(connection, request).await?;
     let impact = if request.consumer.is_empty() {
-        stream::delete(&info)
+        stream::delete(&Lookups::new(connection, request), &info).await
     } else {
         consumer::delete(&Lookups::new(connection, request), &info).await
     };

@@ -143,6 +143,7 @@ impl<'a, S: Socket> Reader<'a, S> {
         let found = response.and_then(|response| match response.status() {
             None => Ok(Some(Message::from_direct(response))),
             Some(b"404") => Ok(None),
+            Some(b"500") => Err(Failure::new(503, "The stream cannot read this message now.")),
             Some(_) => Err(Failure::new(404, "No server responds for this stream.")),
         });
         self.uses_direct_get |= found.is_ok();

@@ -1,0 +1,135 @@
+//! Tiered storage: `stream tier`, `tier ls` and `tier restore`. Only Natterjack has it.
+
+mod restore;
+pub(crate) mod settings;
+
+use std::time::Duration;
+
+use anyhow::bail;
+use natterjack_changes::Count;
+use natterjack_jsapi::extensions::tier::{STREAM_TIER, SavedStream, SavedStreams, TIER_LIST, TierStatus};
+use serde_json::{Value, json};
+
+use crate::consumer::settings::is_nats_server;
+use crate::preview;
+use crate::session::{Session, from_value};
+use crate::stream::select_stream;
+use crate::view::{Cell, Sheet, Table, human, outln};
+
+/// Maximum wait for a status that a command can do without. A nats-server in another domain never answers.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs the command `path`.
+pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
+    if is_nats_server(session).await? {
+        bail!("{path} needs Natterjack: this server is nats-server, which has no tiered storage");
+    }
+    match path {
+        "stream tier" => show(session).await,
+        "tier ls" => print_streams(session, "Saved Streams", &list(session).await?),
+        "tier restore" => restore::run(session).await,
+        _ => bail!("{path} is not implemented"),
+    }
+}
+
+/// The response to `call`, which asks for a stream's tier, unless the server or the user's permissions give none.
+pub(crate) async fn lookup(session: &Session, call: &str) -> Option<Value> {
+    if is_nats_server(session).await.ok()? {
+        return None;
+    }
+    let response = tokio::time::timeout(LOOKUP_TIMEOUT, session.api(call, &Value::Null));
+    response.await.ok()?.ok()
+}
+
+/// The status of `stream`, if it is known to have a tier.
+pub(crate) async fn status(session: &Session, stream: &str) -> Option<TierStatus> {
+    let response = lookup(session, &format!("{STREAM_TIER}.{stream}")).await?;
+    let status: TierStatus = from_value(&response).ok()?;
+    (!status.tier.is_empty()).then_some(status)
+}
+
+async fn show(session: &Session) -> anyhow::Result<()> {
+    let name = select_stream(session).await?;
+    let call = format!("{STREAM_TIER}.{name}");
+    let mut response = session.api(&call, &Value::Null).await?;
+    if session.args.is_on("drop-lost") {
+        let status: TierStatus = from_value(&response)?;
+        if status.tier.is_empty() {
+            bail!("stream {name} has no tier");
+        }
+        preview::confirm(
+            session,
+            &format!("drop what stream {name} has lost"),
+            loss(&status),
+        )?;
+        response = session.api(&call, &json!({"drop_lost": true})).await?;
+    }
+    let status: TierStatus = from_value(&response)?;
+    if session.out.json {
+        if let Some(fields) = response.as_object_mut() {
+            fields.shift_remove("type");
+        }
+        return session.out.json(&response);
+    }
+    if status.tier.is_empty() {
+        return Ok(outln!(session, "Stream {name} has no tier")?);
+    }
+    let mut sheet = Sheet::new(format!("Tier of Stream {name}"));
+    rows(&mut sheet, &status);
+    session.out.sheet(&sheet)
+}
+
+/// What `--drop-lost` does, as a clause that continues "This …".
+fn loss(status: &TierStatus) -> String {
+    let lost = Count::Exactly(status.lost);
+    let mut text =
+        format!("deletes {lost} known to be lost, and any others whose objects turn out to be missing");
+    if status.activity == "removing" {
+        text.push_str("; it may leave the stream's objects behind in the bucket");
+    }
+    text
+}
+
+/// Adds the rows of a stream's tier.
+pub(crate) fn rows(sheet: &mut Sheet, status: &TierStatus) {
+    sheet.row("Tier", &status.tier);
+    sheet.text("ID", &status.id);
+    sheet.row("State", &status.state);
+    sheet.text("Error", &human::printable(&status.error));
+    sheet.text("Activity", &status.activity);
+    sheet.row_if(status.lost > 0, "Lost Messages", status.lost);
+    sheet.row("Saved Sequence", status.saved_seq);
+    sheet.row("Saved At", Cell::time(status.saved_time));
+    sheet.row("Last Sequence", status.last_seq);
+    sheet.row_if(status.unsaved_age.0 > 0, "Unsaved For", status.unsaved_age);
+    sheet.row("Upload Interval", status.upload_interval);
+    sheet.row("Pieces", status.pieces);
+    sheet.row("Size in the Bucket", Cell::bytes(status.remote_bytes));
+    sheet.row("Local Size", Cell::bytes(status.local_bytes));
+    sheet.row("First Local Sequence", status.first_local_seq);
+    let (age, bytes) = (status.local_age_limit, status.local_bytes_limit);
+    sheet.row_if(age.0 > 0, "Local Age Limit", age);
+    sheet.row_if(bytes > 0, "Local Size Limit", Cell::bytes(bytes));
+}
+
+async fn list(session: &Session) -> anyhow::Result<Vec<SavedStream>> {
+    let request = json!({"tier": session.args.require("tier")?});
+    Ok(from_value::<SavedStreams>(&session.api(TIER_LIST, &request).await?)?.streams)
+}
+
+fn print_streams(session: &Session, title: &str, streams: &[SavedStream]) -> anyhow::Result<()> {
+    if streams.is_empty() && !session.out.json {
+        return Ok(outln!(session, "No {title}")?);
+    }
+    let mut table = Table::new(title, &["Account", "Stream", "ID", "Saved Seq", "Saved Time"]);
+    for saved in streams {
+        table.row([
+            Cell::from(&saved.account),
+            Cell::from(&saved.stream),
+            Cell::from(&saved.id),
+            Cell::from(saved.saved_seq),
+            Cell::time(saved.saved_time),
+        ]);
+    }
+    session.out.table(&table)
+}

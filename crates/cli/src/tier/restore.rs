@@ -1,0 +1,181 @@
+//! `tier restore`. The server answers only when the restore is complete, and forgets the request when its leader changes.
+//! So the request is repeated, which continues the restore, and an answer to any of the repeats counts.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use natterjack_client::Message;
+use natterjack_jsapi::errors::STREAM_NAME_EXIST;
+use natterjack_jsapi::extensions::tier::{FENCED, SavedStream, SavedStreams, TIER_RESTORE};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::session::{NO_META_LEADER, NoJetStream, Session, from_value, is_api_error, parse_response};
+use crate::view::human;
+use crate::view::output::log;
+use crate::view::progress::{Progress, Unit};
+
+/// Time without an answer after which the request is repeated: at first, and at most.
+const REPEAT_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+/// Delay after a temporary error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Temporary errors in a row that end the command.
+const RETRIES_MAX: u32 = 60;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Most streams that one poll asks for their progress.
+const POLLED_MAX: usize = 16;
+
+pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
+    let args = &session.args;
+    let mut request = json!({"tier": args.require("tier")?});
+    for key in ["account", "stream", "id"] {
+        match args.text(key) {
+            // An unset shell variable must not widen the restore to all streams.
+            Some("") => bail!("the {key} is empty"),
+            Some(value) => request[key] = value.into(),
+            None => {}
+        }
+    }
+    let mut streams = super::list(session).await?;
+    streams.retain(|saved| {
+        let fields = [
+            ("account", &saved.account),
+            ("stream", &saved.stream),
+            ("id", &saved.id),
+        ];
+        fields
+            .iter()
+            .all(|(key, value)| args.text(key).is_none_or(|wanted| wanted == *value))
+    });
+    let total = streams
+        .iter()
+        .map(|saved| saved.saved_seq)
+        .fold(0, u64::saturating_add);
+    // The system account cannot ask about the streams of other accounts.
+    let can_watch = !session.client().await?.server_info().acc_is_sys;
+    let progress = Progress::new(can_watch && args.is_on("progress"), total, Unit::Messages);
+    let restored = tokio::select! {
+        restored = wait(session, &request, &streams) => restored?,
+        never = watch(session, &streams, &progress), if can_watch => match never {},
+    };
+    progress.complete();
+    super::print_streams(session, "Restored Streams", &restored)
+}
+
+fn outcome(reply: Option<Message>) -> anyhow::Result<Value> {
+    let reply = reply.context("the connection was lost; the same command continues the restore")?;
+    if reply.status().is_some() {
+        bail!(NoJetStream);
+    }
+    parse_response(reply.payload())
+}
+
+/// Sends `request` until it succeeds, or fails for good. It selects the saved `streams`.
+async fn wait(
+    session: &Session,
+    request: &Value,
+    streams: &[SavedStream],
+) -> anyhow::Result<Vec<SavedStream>> {
+    let client = session.client().await?;
+    let (subject, inbox) = (
+        format!("{}{TIER_RESTORE}", session.context.api_prefix()),
+        client.new_inbox(),
+    );
+    let mut replies = client.subscribe(&inbox).await?;
+    let (started, mut interval, mut retries, mut is_repeat) = (Instant::now(), REPEAT_INTERVAL.0, 0, false);
+    loop {
+        client
+            .publish_request(&subject, &inbox, request.to_string())
+            .await?;
+        let answer = async {
+            loop {
+                match outcome(replies.next().await) {
+                    // The server still works on the earlier repeats.
+                    Err(error)
+                        if is_api_error(&error, NO_META_LEADER) && error.to_string().contains("too many") => {
+                    }
+                    outcome => return outcome,
+                }
+            }
+        };
+        match timeout(interval, answer).await {
+            Ok(Ok(response)) => return Ok(from_value::<SavedStreams>(&response)?.streams),
+            Ok(Err(error)) if is_repeat && is_api_error(&error, STREAM_NAME_EXIST.err_code) => {
+                // The restore may have ended just before this repeat.
+                if let Ok(Ok(response)) = timeout(RETRY_DELAY, replies.next()).await.map(outcome) {
+                    return Ok(from_value::<SavedStreams>(&response)?.streams);
+                }
+                return restored(session, streams)
+                    .await
+                    .map(|saved| vec![saved])
+                    .ok_or_else(|| {
+                        error.context("an earlier attempt of this command may have restored the stream")
+                    });
+            }
+            Ok(Err(error)) if error.is::<NoJetStream>() || is_api_error(&error, NO_META_LEADER) => {
+                retries += 1;
+                if retries == RETRIES_MAX {
+                    return Err(error.context("the restore is not complete; the same command continues it"));
+                } else if retries == 1 {
+                    log(human::printable(&format!("Retrying: {error:#}")));
+                }
+                sleep(RETRY_DELAY).await;
+            }
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {
+                if session.args.is_on("progress") {
+                    log(format_args!(
+                        "Still restoring after {} s",
+                        started.elapsed().as_secs()
+                    ));
+                }
+                (interval, retries) = ((interval * 2).min(REPEAT_INTERVAL.1), 0);
+            }
+        }
+        is_repeat = true;
+    }
+}
+
+/// The one of the saved `namesakes` that the account's stream of that name now owns.
+async fn restored(session: &Session, namesakes: &[SavedStream]) -> Option<SavedStream> {
+    let status = super::status(session, &namesakes.first()?.stream).await?;
+    let saved = namesakes.iter().find(|saved| saved.id == status.id);
+    saved.filter(|_| status.state != FENCED).cloned()
+}
+
+/// Advances `progress`, and reports why a stream is stuck.
+async fn watch(session: &Session, streams: &[SavedStream], progress: &Progress) -> Infallible {
+    // Each unfinished stream with its last sequence and error so far.
+    let mut open: VecDeque<_> = streams.iter().map(|saved| (saved, 0, String::new())).collect();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        for _ in 0..open.len().min(POLLED_MAX) {
+            let Some((saved, mut done, mut error)) = open.pop_front() else {
+                break;
+            };
+            if let Some(status) = super::status(session, &saved.stream).await {
+                let is_open = matches!(status.activity.as_str(), "restoring" | "opening");
+                let reached = if is_open {
+                    status.last_seq.min(saved.saved_seq)
+                } else {
+                    saved.saved_seq
+                };
+                progress.add(reached.saturating_sub(done));
+                done = done.max(reached);
+                if !is_open {
+                    continue;
+                }
+                if status.error != error && !status.error.is_empty() {
+                    log(human::printable(&format!(
+                        "Stream {} waits: {}",
+                        saved.stream, status.error
+                    )));
+                }
+                error = status.error;
+            }
+            open.push_back((saved, done, error));
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The rules for a stream with a tier.
+
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::extensions::tier::{FAILING, FENCED, TierStatus};
+
+use crate::{Problem, collect, plural, rules};
+
+/// Time for a round of saving, on top of twice the `upload_interval`.
+const ROUND: Nanos = Nanos::from_secs(15);
+
+fn failing(status: &TierStatus) -> Option<String> {
+    let TierStatus { tier, error, .. } = status;
+    if status.lost > 0 {
+        let lost = plural(status.lost, "message");
+        return Some(format!("it has lost {lost} in the tier {tier}"));
+    }
+    (status.state == FAILING).then(|| format!("the tier {tier} fails: {error}"))
+}
+
+fn unsaved(status: &TierStatus) -> Option<String> {
+    let limit = Nanos(status.upload_interval.0.saturating_mul(2).saturating_add(ROUND.0));
+    (status.unsaved_age > limit && status.state != FENCED).then(|| {
+        format!(
+            "changes have been waiting for the tier {} for over {limit}",
+            status.tier
+        )
+    })
+}
+
+/// The problems of a stream's tier, as its leader reports it.
+pub fn examine(status: &TierStatus) -> Vec<Problem> {
+    collect([
+        (rules::TIER_FAILING, failing(status)),
+        (
+            rules::TIER_FENCED,
+            (status.state == FENCED).then(|| status.error.clone()),
+        ),
+        (rules::TIER_UNSAVED, unsaved(status)),
+    ])
+}

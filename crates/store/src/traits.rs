@@ -232,7 +232,7 @@ pub trait MsgStore: Send + Debug {
     #[doc(hidden)]
     fn set_cold_source(&mut self, _source: Option<Arc<dyn ColdSource>>) {}
     /// Lets background work replace the messages before `before` with stubs. The owner must have saved them elsewhere.
-    /// A lower value stops that, but brings nothing back: [`MsgStore::restore`] does. Opening or truncating the stream
+    /// A lower value stops that at once, but brings nothing back: [`MsgStore::restore`] does. Opening or truncating the stream
     /// resets it to zero.
     #[doc(hidden)]
     fn offload(&mut self, _before: Seq) {}

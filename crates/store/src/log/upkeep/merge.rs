@@ -10,7 +10,7 @@ use crate::log::drain::RETRY_NS;
 use crate::log::read::spans::slot_of;
 use crate::log::stubs::SEGMENT_STUBS_MAX;
 use crate::segment::write::{Sealed, Target};
-use crate::segment::{Segment, SegmentId, Verified, data_name, packed};
+use crate::segment::{Segment, SegmentId, Verified, packed};
 use crate::stubs::{self, Packer};
 use crate::worker::{Outcome, Priority};
 
@@ -91,10 +91,7 @@ impl StreamLog {
         match outcome {
             // The new file has the stubs that were erased meanwhile.
             Ok(merged) if is_unchanged && self.jobs.erase.is_empty() => self.install_merged(n, merged),
-            Ok(_) => self
-                .jobs
-                .garbage
-                .push(self.dir.join(data_name(rewritten(old[0].0)))),
+            Ok(_) => self.discard(rewritten(old[0].0)),
             Err(error) => {
                 let text = format!("group {}: merging segments failed: {error}", self.group);
                 self.context.damage.warn(text);

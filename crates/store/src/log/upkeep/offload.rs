@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -136,6 +137,12 @@ impl StreamLog {
             self.offload.is_new = true;
             self.worker.wake();
         }
+    }
+
+    /// Whether the boundary was lowered, so that a full message among `seqs` must no longer become a stub.
+    pub(super) fn is_revoked(&self, seqs: &Range<Seq>) -> bool {
+        let kept = self.next_full(self.offload.before.max(seqs.start));
+        kept.is_some_and(|seq| seq < seqs.end)
     }
 
     fn gain(&self, segment: &Segment) -> Option<Gain> {

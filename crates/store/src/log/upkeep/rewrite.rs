@@ -227,6 +227,7 @@ impl StreamLog {
         };
         self.jobs.rewrite_space.clear();
         match outcome {
+            Ok(_) if self.is_revoked(&job.offloads) => self.discard(job.new),
             Ok((sealed, slots)) => self.install_rewritten(&job, sealed, slots.as_deref()),
             Err(error) => {
                 let only_offloads = !job.offloads.is_empty() && job.restored.is_empty();
@@ -242,6 +243,13 @@ impl StreamLog {
                 self.jobs.rewrite_retry_ns = Some(now_ns.saturating_add(RETRY_NS));
             }
         }
+    }
+
+    /// Schedules the files of a segment that was never used for removal. Their names are blocked until then.
+    pub(super) fn discard(&mut self, id: SegmentId) {
+        self.jobs.garbage.extend(Segment::new(id).paths(&self.dir));
+        self.jobs.garbage_bytes = self.jobs.garbage_bytes.max(COMPACT_BYTES_MIN);
+        self.mark_dirty();
     }
 
     fn install_rewritten(&mut self, job: &RewriteJob, sealed: Sealed, slots: Option<&[Written]>) {

@@ -303,6 +303,25 @@ fn a_segment_with_the_boundary_is_rewritten_only_if_that_halves_it() {
 }
 
 #[test]
+fn lowering_the_boundary_revokes_a_running_job() {
+    let mut stream = Stream::new();
+    stream.publish(100);
+    stream.checkpoint();
+    stream.log.offload(Seq(101));
+    stream.log.upkeep(stream.now_ns);
+    assert!(stream.log.first_local() > Seq(1) && stream.log.next_stub(Seq::ZERO).is_none());
+    stream.offload(0);
+    assert_eq!(stream.log.first_local(), Seq(1));
+    stream.offload(101);
+    assert_eq!(
+        (stream.log.next_stub(Seq::ZERO), stream.log.first_local()),
+        (Some(Seq(1)), Seq(101))
+    );
+    stream.reopen();
+    stream.assert_has(1..=100);
+}
+
+#[test]
 fn readers_wait_for_a_missing_or_wrong_message() {
     let mut stream = Stream::offloaded(5);
     let other = stream.bucket.get(Seq(4)).unwrap();

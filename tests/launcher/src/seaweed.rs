@@ -1,7 +1,7 @@
 //! SeaweedFS, as the S3 service of tests and benchmarks.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -30,7 +30,8 @@ fn request(port: u16, method: &str, path: &str, body: &str) -> io::Result<u16> {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close");
     socket.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
     let mut response = String::new();
-    socket.read_to_string(&mut response)?;
+    // Only the status line, since weed may leave the connection open.
+    BufReader::new(socket).read_line(&mut response)?;
     let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
     status.ok_or_else(|| io::Error::other(format!("not HTTP: {response:?}")))
 }
@@ -122,6 +123,12 @@ impl Seaweed {
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.s3_port
+    }
+
+    /// The port of the filer, which lists the folder `/buckets` without credentials.
+    #[must_use]
+    pub const fn filer_port(&self) -> u16 {
+        self.filer_port
     }
 
     /// The keys of a tier's block for `prefix` in [`Self::BUCKET`]. `port` is [`Self::port`], or that of a proxy.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -177,6 +178,9 @@ pub(crate) struct Progress {
     pub(crate) drops: (u64, u64),
     /// Names of pieces that may be missing or corrupt.
     pub(crate) suspects: BTreeSet<String>,
+    pub(crate) has_new_suspects: bool,
+    /// Wakes the leader's loop for those.
+    pub(crate) leader: Option<Waker>,
     /// The latest uploads, by their random numbers, with their monotonic times.
     pub(crate) uploads: VecDeque<(u64, u64)>,
     pub(crate) is_local: bool,

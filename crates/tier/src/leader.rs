@@ -7,10 +7,12 @@ mod round;
 mod session;
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::extensions::tier::{RESTORING, TierSettings};
+use natterjack_store::seeded;
 
 use self::losses::Losses;
 use self::session::Session;
@@ -30,6 +32,8 @@ const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Leader {
     session: Option<Session>,
     losses: Losses,
+    /// When the pieces of a retired manifest may be deleted, monotonic.
+    retire_at_ns: Option<u64>,
 }
 
 /// The leader's stream at the start of a step.
@@ -98,22 +102,37 @@ fn adjustment(host: &impl Host, view: &View) -> Result<Option<Change>, Error> {
     })
 }
 
-/// Deletes the objects of a retired manifest, unless the operator `gives_up` on them, and then the manifest.
-async fn retire(host: &impl Host, manifest: &Manifest, gives_up: bool) -> Result<Duration, Error> {
-    if let Some(remains) = Remains::of(manifest).filter(|_| !gives_up) {
-        let tier = host.tier(&manifest.tier)?;
-        if !tier.is_read_only && remains.mark(&*tier.bucket).await? {
-            remains.delete(&*tier.bucket).await?;
-        }
-    }
-    let change = Some(Change::End(true));
-    host.commit(Entry { token: 0, change })
-        .await
-        .then_some(Duration::ZERO)
-        .ok_or(Error::Interrupted)
-}
-
 impl Leader {
+    /// Deletes the objects of a retired manifest, unless the operator `gives_up` on them, and then the manifest.
+    async fn retire(
+        &mut self,
+        host: &impl Host,
+        manifest: &Manifest,
+        gives_up: bool,
+    ) -> Result<Duration, Error> {
+        let session = self.session.take().filter(|session| session.is_current(manifest));
+        self.losses = Losses::default();
+        if let Some(remains) = Remains::of(manifest).filter(|_| !gives_up) {
+            let tier = host.tier(&manifest.tier)?;
+            let known = session.map(|session| session.quiet_at_ns).or(self.retire_at_ns);
+            let at_ns = *self
+                .retire_at_ns
+                .insert(known.unwrap_or_else(|| session::quiet_at_ns(host, &tier)));
+            // No sweep follows, so a piece that arrives after the listing would stay for good.
+            let wait = Duration::from_nanos(at_ns.saturating_sub(host.now().mono_ns));
+            if !wait.is_zero() && !seeded::has("tier-retired-early") {
+                return Ok(wait);
+            } else if !tier.is_read_only && remains.mark(&*tier.bucket).await? {
+                remains.delete(&*tier.bucket).await?;
+            }
+        }
+        let change = Some(Change::End(true));
+        host.commit(Entry { token: 0, change })
+            .await
+            .then_some(Duration::ZERO)
+            .ok_or(Error::Interrupted)
+    }
+
     /// `gives_up` is set for the step after a request to drop what is lost.
     async fn lead(&mut self, host: &impl Host, view: &View, gives_up: bool) -> Result<Duration, Error> {
         let phase = view.manifest.as_ref().map(|manifest| manifest.phase());
@@ -135,16 +154,25 @@ impl Leader {
         };
         let is_leaving = manifest.phase() == Phase::Leaving;
         if manifest.phase() == Phase::Retired {
-            *self = Self::default();
-            return retire(host, manifest, gives_up).await;
-        } else if is_leaving && host.shared().is_local() && host.are_peers_local().await {
+            return self.retire(host, manifest, gives_up).await;
+        } else if is_leaving
+            && host.shared().is_local()
+            && host.are_peers_local().await
+            && host.shared().is_local()
+        {
             return commit(host, 0, Change::Phase(Phase::Retired.into()))
                 .await
                 .map(|_| Duration::ZERO);
         }
         let tier = host.tier(&manifest.tier)?;
         let may_write = manifest.fenced.is_empty() && !tier.is_read_only;
-        let saved = self.session.as_ref().and_then(|session| session.saved);
+        // Once its lost pieces are back, an idle stream needs another round for what the last one has skipped.
+        let is_complete = |session: &&Session| !session.has_skipped || self.losses.error().is_some();
+        let saved = self
+            .session
+            .as_ref()
+            .filter(is_complete)
+            .and_then(|session| session.saved);
         {
             let since = &mut host.shared().0.lock().unsaved_since;
             *since = (saved != Some(view.applied) && !tier.is_read_only)
@@ -240,5 +268,13 @@ impl<H: Host> Steps<H> for Leader {
 
     fn error(progress: &mut Progress) -> &mut Option<String> {
         &mut progress.saving_error
+    }
+
+    fn poll_work(progress: &mut Progress, cx: &Context<'_>) -> Poll<()> {
+        if std::mem::take(&mut progress.has_new_suspects) {
+            return Poll::Ready(());
+        }
+        progress.leader = Some(cx.waker().clone());
+        Poll::Pending
     }
 }

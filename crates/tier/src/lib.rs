@@ -15,7 +15,9 @@ mod names;
 mod piece;
 mod status;
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{join, select};
@@ -62,6 +64,10 @@ trait Steps<H>: Send {
     /// Returns how long to wait unless something changes.
     fn step(&mut self, host: &H) -> impl Future<Output = Result<Duration, Error>> + Send;
     fn error(progress: &mut host::Progress) -> &mut Option<String>;
+    /// Ready once the other loop has found work for this one.
+    fn poll_work(_progress: &mut host::Progress, _cx: &Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
 }
 
 async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
@@ -75,7 +81,8 @@ async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
                     host.log_failure(None);
                 }
                 host.sleep(STEP_INTERVAL).await;
-                select(pin!(changed), pin!(host.sleep(wait))).await;
+                let work = poll_fn(|cx| S::poll_work(&mut host.shared().0.lock(), cx));
+                select(select(pin!(changed), work), pin!(host.sleep(wait))).await;
             }
             Err(error) => {
                 if error != Error::Interrupted

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use natterjack_store::{Batch, Message, Seq, seeded};
@@ -74,7 +75,11 @@ fn view(stream: &mut dyn Stream, now: Now) -> Option<View> {
 /// Reports a piece that is missing or corrupt to the leader's loop.
 pub(crate) fn suspect(host: &impl Host, piece: &Piece) -> Error {
     let name = piece.name();
-    host.shared().0.lock().suspects.insert(name.clone());
+    let mut progress = host.shared().0.lock();
+    if progress.suspects.insert(name.clone()) {
+        progress.has_new_suspects = true;
+        progress.leader.take().into_iter().for_each(Waker::wake);
+    }
     Error::Other(format!("the object {name} is missing or corrupt"))
 }
 

@@ -224,6 +224,10 @@ impl Manifest {
     fn apply(&mut self, change: Change) -> bool {
         match change {
             Change::Limits(limits) => self.limits = limits,
+            // The settings may have changed again while the leader asked its peers.
+            Change::Phase(phase) if phase == i32::from(Phase::Retired) && self.phase() != Phase::Leaving => {
+                return false;
+            }
             Change::Phase(phase) if self.phase() != Phase::Retired => self.phase = phase,
             Change::Restored(_) if self.phase() == Phase::Restoring => self.set_phase(Phase::Saving),
             Change::Writer(writer) => return self.add_writer(writer),

@@ -139,7 +139,11 @@ impl StreamGroup {
             Some(Change::Restored(state)) => state.sources.clone(),
             _ => Vec::new(),
         };
-        if !entry.apply(&mut self.stream.manifest) {
+        // A leader that was deposed while it read the head must not start again a restore that its successor has continued.
+        let is_late = matches!(entry.change, Some(Change::Begin(_)))
+            && self.stream.store.state().msgs > 0
+            && self.manifest().is_some_and(|manifest| manifest.fenced.is_empty());
+        if is_late || !entry.apply(&mut self.stream.manifest) {
             return Some(Outcome::Failed("the entry is void".into()));
         }
         for SourcePosition { key, seq, identity } in sources {

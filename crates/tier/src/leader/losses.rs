@@ -155,6 +155,7 @@ impl Losses {
         manifest: &Manifest,
         gives_up: bool,
     ) -> Result<Duration, Error> {
+        let had_lost = self.count() > 0;
         let mut names = std::mem::take(&mut host.shared().0.lock().suspects);
         names.extend(host.take_suspects());
         if !self.broken.is_empty() {
@@ -178,7 +179,9 @@ impl Losses {
             self.broken.values_mut().for_each(Vec::clear);
         }
         host.shared().0.lock().lost = self.count();
-        Ok(if self.broken.is_empty() {
+        Ok(if had_lost && self.count() == 0 {
+            Duration::ZERO
+        } else if self.broken.is_empty() {
             IDLE
         } else {
             RECHECK_INTERVAL

@@ -70,12 +70,15 @@ pub(super) async fn run<H: Host>(
     let (ranges, has_more) = plan(&manifest.pieces, &live, round.key.is_some(), |piece| {
         losses.is_broken(piece)
     });
+    round.session.has_skipped = false;
     for range in ranges {
         let old = &manifest.pieces[range];
-        if !old
+        if old
             .iter()
             .any(|piece| losses.blocks(piece) && count_within(&live, &piece.seqs()) > 0)
         {
+            round.session.has_skipped = true;
+        } else {
             round.replace(old, &live).await?;
         }
     }
@@ -169,6 +172,7 @@ impl<H: Host> Round<'_, H> {
             // The round goes on without this change, and the next step reports the loss.
             Err(Absent::Stub(seq) | Absent::Damaged(seq)) => {
                 let _reported = self.manifest.piece_of(seq).map(|piece| suspect(host, piece));
+                self.session.has_skipped = true;
                 Ok(())
             }
         }
@@ -187,9 +191,7 @@ impl<H: Host> Round<'_, H> {
                 .put(&self.manifest.object(piece), object.clone(), Condition::Always)
                 .await;
             if put.is_err() {
-                // The object may exist all the same.
-                let sweep_at_ns = &mut self.session.sweep_at_ns;
-                *sweep_at_ns = host.now().after(self.tier.delete_delay).min(*sweep_at_ns);
+                self.session.expect_orphan(host, self.tier);
             }
             put?;
             table = Some((

@@ -15,6 +15,8 @@ use crate::{Error, names};
 
 /// Time between two listings of the stream's folder.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Longest time that the removal of a tier waits for uploads with an unknown outcome.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(15);
 /// Most objects that one entry names.
 const NAMES_MAX: usize = 1024;
 
@@ -25,8 +27,17 @@ pub(super) struct Session {
     version: Option<Version>,
     /// What the last head of this writer covers.
     pub(super) saved: Option<Applied>,
+    /// Whether the last round could not rewrite a piece, since that was broken.
+    pub(super) has_skipped: bool,
     /// When the folder is listed next, monotonic.
-    pub(super) sweep_at_ns: u64,
+    sweep_at_ns: u64,
+    /// When no failed upload, and none of an earlier writer, is expected to take effect any more, monotonic.
+    pub(super) quiet_at_ns: u64,
+}
+
+/// When an upload that is in progress now has taken effect, if it ever does.
+pub(super) fn quiet_at_ns<H: Host>(host: &H, tier: &Tier<H::Bucket>) -> u64 {
+    host.now().after(tier.delete_delay.min(UPLOAD_TIME_MAX))
 }
 
 impl Session {
@@ -52,8 +63,14 @@ impl Session {
             name: name.to_owned(),
             version: None,
             saved: None,
+            has_skipped: false,
             // By then the uploads of earlier writers have ended.
             sweep_at_ns: host.now().after(tier.delete_delay),
+            quiet_at_ns: if writer.number > 1 {
+                quiet_at_ns(host, tier)
+            } else {
+                0
+            },
         };
         session
             .is_current(&manifest)
@@ -63,6 +80,12 @@ impl Session {
 
     pub(super) fn is_current(&self, manifest: &Manifest) -> bool {
         manifest.writers.last() == Some(&self.writer)
+    }
+
+    /// Plans to look for the object of a failed upload, which may exist all the same.
+    pub(super) fn expect_orphan<H: Host>(&mut self, host: &H, tier: &Tier<H::Bucket>) {
+        self.sweep_at_ns = host.now().after(tier.delete_delay).min(self.sweep_at_ns);
+        self.quiet_at_ns = quiet_at_ns(host, tier);
     }
 
     pub(super) async fn commit(&self, host: &impl Host, change: Change) -> Result<Arc<Manifest>, Error> {
@@ -189,6 +212,8 @@ impl Session {
             self.commit(host, Change::Deleted(Names { names })).await?;
         } else if self.sweep_at_ns <= now.mono_ns {
             self.sweep(host, tier, manifest).await?;
+            // The next step examines the missing pieces.
+            return Ok(Duration::ZERO);
         }
         Ok(next.min(Duration::from_nanos(self.sweep_at_ns.saturating_sub(now.mono_ns))))
     }

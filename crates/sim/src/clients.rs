@@ -31,6 +31,8 @@ async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option
     );
     let padding = match world.variant() {
         Variant::Linked => format!("Padding: {}\r\n", "x".repeat(1100)),
+        // Segments fill quickly, and can then be offloaded.
+        _ if spec.tier.is_some() => format!("Padding: {}\r\n", "x".repeat(500)),
         _ => String::new(),
     };
     let headers = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n{padding}\r\n");
@@ -72,7 +74,7 @@ pub(crate) async fn publisher(
         let result = world.checks().messages.lock().acknowledged(spec.id, seq, &id);
         world.checks().record_for_stream(spec.id, result);
         let pause = pace::pause(&world.lull().lock());
-        sleep(pause).await;
+        sleep(pause + spec.tier.map(|tiered| tiered.pause).unwrap_or_default()).await;
     }
 }
 

@@ -277,6 +277,16 @@ fn transfer_leadership(world: &World, to: ServerId) -> Option<()> {
     Some(())
 }
 
+/// Transfers the leadership of a stream to server `to`.
+pub(crate) fn hand_leadership(world: &World, stream: u64, to: ServerId) -> Option<()> {
+    let leader = world.server(world.leader_of(stream)?)?;
+    let member = leader.replica_of_stream(stream)?.member()?;
+    leader
+        .links
+        .spawn(async move { drop(member.transfer_leadership(to).await) });
+    Some(())
+}
+
 /// Damages one server's disk, if all its data is on a quorum of other, intact servers.
 fn damage(world: &World, id: ServerId, outages: &mut Outages) {
     let is_redundant = |spec| {
@@ -291,6 +301,9 @@ fn damage(world: &World, id: ServerId, outages: &mut Outages) {
         || !world.ids().into_iter().all(is_ready)
         || !world.streams_only_on(id).is_empty()
         || !crate::operator::may_lose_disk(world, id)
+        // A tiered stream has so few files that this would hit both copies of a checkpoint. With one unreadable and the
+        // other corrupt, the store waits for the operator.
+        || world.tier().is_some() && world.server(id).is_none()
     {
         return;
     }

@@ -11,8 +11,10 @@ use natterjack_raft::member::ServerId;
 
 use crate::checks::CheckResult;
 use crate::operator::are_deleted;
+use crate::server::SimReplica;
 use crate::streams::{Kind, Spec};
-use crate::time::{ms, now};
+use crate::tier;
+use crate::time::{ms, now, spawn};
 use crate::world::World;
 
 /// Timeout of each step of the recovery.
@@ -20,7 +22,7 @@ const TIMEOUT: Duration = ms(60_000);
 /// Number of messages that each stream must accept after the faults.
 const PUBLISHED_MIN: usize = 20;
 
-fn require(holds: bool, otherwise: &str) -> CheckResult {
+pub(crate) fn require(holds: bool, otherwise: &str) -> CheckResult {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
@@ -36,6 +38,9 @@ pub(crate) async fn await_check(world: &World, mut check: impl FnMut() -> CheckR
 
 pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()> {
     let begin = now();
+    if world.tier().is_some() {
+        spawn(tier::healing::drop_lost(world.clone()));
+    }
     await_check(world, || is_settled(world)).await?;
     *world.lull().lock() = std::ops::Range::default();
     let acknowledged = |spec: &Spec| world.checks().messages.lock().pub_acks(spec.id);
@@ -57,6 +62,7 @@ pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()>
             .and_then(|()| agree(world))
     };
     await_check(world, is_done).await?;
+    tier::healing::settle(world).await?;
     scrub(world);
     await_check(world, is_done).await?;
     world
@@ -105,6 +111,9 @@ fn describe(world: &World) -> String {
                 )
             });
             text += &replica.with(|replica, _| replica.describe_groups());
+            if let Some(status) = replica.with(SimReplica::tier_status) {
+                let _infallible = write!(text, "\n      {status:?}");
+            }
         }
     }
     text

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use natterjack_sim::mutants::{self, MUTANTS, Mutant};
-use natterjack_sim::{Pace, Report, allow_absences, catch_panics, run_at};
+use natterjack_sim::{Coverage, Mix, Pace, Report, allow_absences, catch_panics, run_in};
 use parking_lot::Mutex;
 
 #[global_allocator]
@@ -30,6 +30,9 @@ struct Arguments {
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
+    /// Which seeds have a tier [default: ordinary, or each mutant's own]
+    #[arg(long)]
+    mix: Option<Mix>,
     /// Keep servers down for seconds in every seed
     #[arg(long)]
     absences: bool,
@@ -51,9 +54,15 @@ struct Arguments {
 }
 
 impl Arguments {
-    fn run(&self, seed: u64, is_traced: bool) -> Report {
-        let pace = if self.steady { Pace::Steady } else { Pace::of(seed) };
-        run_at(seed, pace, is_traced)
+    fn run(&self, seed: u64, mutant: Option<&Mutant>, is_traced: bool) -> Report {
+        let mix = self.mix.or_else(|| Some(mutant?.mix)).unwrap_or(Mix::Ordinary);
+        // A short run needs every message to fill segments and pieces.
+        let pace = if self.steady || mix == Mix::Tier {
+            Pace::Steady
+        } else {
+            Pace::of(seed)
+        };
+        run_in(mix, seed, pace, is_traced)
     }
 }
 
@@ -62,6 +71,9 @@ const SEEDS: u64 = 200;
 
 /// Number of seeds in which a stream was forfeited.
 static FORFEITED: AtomicU64 = AtomicU64::new(0);
+
+/// The sum of all runs.
+static COVERAGE: Mutex<Option<Coverage>> = Mutex::new(None);
 
 fn print_line(text: std::fmt::Arguments<'_>) {
     let _closed_stdout = writeln!(io::stdout().lock(), "{text}");
@@ -85,7 +97,8 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
             }
             let n = arguments.from + n;
             let drill = mutant.and_then(|mutant| mutant.drill);
-            let report = arguments.run(drill.map_or(n, |drill| drill.seed(n)), false);
+            let report = arguments.run(drill.map_or(n, |drill| drill.seed(n)), mutant, false);
+            *COVERAGE.lock().get_or_insert_default() += report.tier;
             FORFEITED.fetch_add(u64::from(report.forfeited > 0), Ordering::Relaxed);
             done.fetch_add(1, Ordering::Relaxed);
             if let Some(violation) = &report.violation {
@@ -107,8 +120,8 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
     (done.into_inner(), failed)
 }
 
-fn run_one(arguments: &Arguments, seed: u64) -> bool {
-    let report = arguments.run(seed, arguments.trace);
+fn run_one(arguments: &Arguments, seed: u64, mutant: Option<&Mutant>) -> bool {
+    let report = arguments.run(seed, mutant, arguments.trace);
     for line in &report.trace {
         print_line(format_args!("{line}"));
     }
@@ -140,7 +153,7 @@ fn run_mutants(arguments: &Arguments) -> bool {
         let begin = Instant::now();
         if let Some(seed) = arguments.seed {
             mutants::enable(Some(mutant));
-            all_detected &= !run_one(arguments, seed);
+            all_detected &= !run_one(arguments, seed, Some(mutant));
             continue;
         }
         let (ran, failed) = run_all(arguments, Some(mutant), true);
@@ -175,9 +188,10 @@ fn main() -> ExitCode {
     let is_good = if !arguments.mutant.is_empty() {
         run_mutants(&arguments)
     } else if let Some(seed) = arguments.seed {
-        run_one(&arguments, seed)
+        run_one(&arguments, seed, None)
     } else {
         let (ran, failed) = run_all(&arguments, None, false);
+        print_line(format_args!("tiers: {:?}", COVERAGE.lock().unwrap_or_default()));
         print_line(format_args!(
             "seeds with a forfeited stream: {}",
             FORFEITED.load(Ordering::Relaxed)
@@ -190,8 +204,10 @@ fn main() -> ExitCode {
             begin.elapsed().as_secs_f64(),
         ));
         if let Some(report) = failed.first() {
+            let mix = arguments.mix.map(|mix| format!(" --mix {mix:?}").to_lowercase());
             print_line(format_args!(
-                "see `cargo xtask sim --seed {} --trace`",
+                "see `cargo xtask sim{} --seed {} --trace`",
+                mix.unwrap_or_default(),
                 report.seed
             ));
         }

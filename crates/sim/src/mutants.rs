@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use crate::Drill;
+use crate::{Drill, Mix};
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +16,8 @@ pub struct Mutant {
     pub seeds: u64,
     /// The drill that exposes the bug. Only seeds with that drill are run.
     pub drill: Option<Drill>,
+    /// The seeds that are run.
+    pub mix: Mix,
 }
 
 const fn detected(name: &'static str, seeds: u64, description: &'static str) -> Mutant {
@@ -24,6 +26,14 @@ const fn detected(name: &'static str, seeds: u64, description: &'static str) -> 
         description,
         seeds,
         drill: None,
+        mix: Mix::Untiered,
+    }
+}
+
+const fn tiered(name: &'static str, seeds: u64, description: &'static str) -> Mutant {
+    Mutant {
+        mix: Mix::Tier,
+        ..detected(name, seeds, description)
     }
 }
 
@@ -33,6 +43,7 @@ const fn drilled(name: &'static str, drill: Drill, description: &'static str) ->
         description,
         seeds: 20,
         drill: Some(drill),
+        mix: Mix::Untiered,
     }
 }
 
@@ -315,6 +326,56 @@ pub const MUTANTS: &[Mutant] = &[
         "epochs-mixed",
         Drill::Rescue,
         "an abandoned replica joins the promoted one",
+    ),
+    tiered(
+        "cold-deleted",
+        100,
+        "a consumer takes an offloaded message for deleted",
+    ),
+    tiered(
+        "cold-end",
+        100,
+        "a consumer takes an offloaded message for the end of the stream",
+    ),
+    tiered(
+        "tier-unfenced",
+        100,
+        "a writer replaces a head that its log does not know",
+    ),
+    tiered(
+        "tier-stale-writer",
+        1000,
+        "the entries of an earlier writer still apply",
+    ),
+    tiered(
+        "tier-deleted-early",
+        100,
+        "a replaced piece is deleted before a head without it is written",
+    ),
+    tiered(
+        "tier-erase-kept",
+        100,
+        "a piece with an erased message is not rewritten",
+    ),
+    tiered(
+        "tier-erase-missed",
+        1000,
+        "a message that is erased during its upload stays in the bucket",
+    ),
+    tiered(
+        "tier-unswept",
+        100,
+        "pieces that no manifest lists are not deleted",
+    ),
+    tiered(
+        "tier-retired-early",
+        3000,
+        "a stream that leaves its tier does not wait for uploads that have timed out",
+    ),
+    tiered(
+        "tier-unsaved-offloaded",
+        1000,
+        "messages after the recovery point are offloaded",
     ),
 ];
 

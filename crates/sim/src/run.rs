@@ -1,11 +1,14 @@
 //! One run: streams are under load while faults are injected. Then all faults end, and the cluster must recover without
 //! violating any invariant.
 
+use std::ops::Range;
 use std::panic;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::select;
 use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
@@ -15,17 +18,25 @@ use crate::clients::workers::workers;
 use crate::clients::{cleaner, create, publisher, subscriber};
 use crate::drills::Drill;
 use crate::faults::{inject_faults, interrupt_elections, long_absence, move_consumer};
-use crate::healing::{await_check, heal, is_settled};
+use crate::healing::{await_check, heal, is_settled, require};
 use crate::logs;
-use crate::operator::{Operator, clean_up, create_and_delete, create_stream, rebuild_clusters};
+use crate::operator::{
+    Operator, clean_up, create_and_delete, create_stream, disturb_tier, rebuild_clusters, repair_bucket,
+};
 use crate::pace::Pace;
-use crate::streams::{Kind, Spec};
-use crate::time::{chance, ms, pick, spawn};
-use crate::variant::Variant;
+use crate::streams::{Kind, LATE, Spec, Tiered};
+use crate::tier::healing::delete_streams;
+use crate::tier::{Coverage, SimTier, restore};
+use crate::time::{chance, ms, pick, random, sleep, spawn};
+use crate::variant::{Mix, Variant};
 use crate::world::World;
 
 /// Duration of the fault phase.
 const FAULT_DURATION: Duration = ms(9_000);
+/// The same in [`Mix::Tier`].
+const TIER_FAULT_DURATION: Duration = ms(1_200);
+/// One in this many seeds of [`Mix::Tier`] ends with a restore.
+const RESTORE_EVERY: u64 = 5;
 /// One in this many seeds begins with a long outage of one server.
 const LONG_ABSENCE_EVERY: u64 = 128;
 /// One in this many seeds begins with power cuts during elections.
@@ -52,6 +63,8 @@ pub struct Report {
     pub leaders: usize,
     /// Streams of which the operator destroyed or gave up every complete copy.
     pub forfeited: usize,
+    /// What happened to tiered streams.
+    pub tier: Coverage,
     /// The steps of the run, if a trace was requested.
     pub trace: Vec<String>,
 }
@@ -73,20 +86,26 @@ fn take_panic() -> Option<String> {
     PANICS.with(|panics| std::mem::take(&mut *panics.lock()).into_iter().next())
 }
 
-/// Runs a seed at its own pace.
+/// Runs a seed without a tier, at its own pace.
 #[must_use]
 pub fn run(seed: u64, keeps_trace: bool) -> Report {
     run_at(seed, Pace::of(seed), keeps_trace)
 }
 
-/// Runs a seed at a given pace.
+/// Runs a seed without a tier, at a given pace.
 #[must_use]
 pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
+    run_in(Mix::Untiered, seed, pace, keeps_trace)
+}
+
+/// Runs a seed of `mix`.
+#[must_use]
+pub fn run_in(mix: Mix, seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let checks = Arc::new(Checks::new(keeps_trace));
     let _logs = keeps_trace.then(|| logs::capture(&checks));
     let _earlier = take_panic();
     let mut runtime = SimRuntime::with_seed(seed);
-    let run = panic::AssertUnwindSafe(|| runtime.block_on(simulate(Arc::clone(&checks), pace, seed)));
+    let run = panic::AssertUnwindSafe(|| runtime.block_on(simulate(Arc::clone(&checks), mix, pace, seed)));
     let ended = panic::catch_unwind(run);
     let panicked = take_panic();
     drop(runtime);
@@ -104,6 +123,7 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
         committed: checks.logs.lock().count(),
         leaders: checks.leaders.lock().count(),
         forfeited: checks.copies.lock().forfeited.len(),
+        tier: ended.unwrap_or_default(),
         trace: checks.take_lines(),
     }
 }
@@ -124,59 +144,103 @@ fn choose_streams(seed: u64, is_operated: bool) -> Vec<Spec> {
         is_imported: is_operated && kind == Kind::Plain && chance(40),
         is_ordered,
         expires: Variant::of(seed) == Variant::Expiring,
+        tier: None,
     };
     (1..).zip(chosen).map(spec).collect()
 }
 
-async fn simulate(checks: Arc<Checks>, pace: Pace, seed: u64) {
-    let is_operated = !seed.is_multiple_of(4);
-    let streams = choose_streams(seed, is_operated);
-    let world = World::new(streams, Variant::of(seed), &checks);
-    checks.trace(format_args!("variant: {:?}", world.variant()));
-    let operator = if is_operated {
-        Operator::busy(&world)
-    } else {
-        Operator::calm(&world)
-    };
-    run_scenario(
-        &world,
-        operator,
-        if is_operated { 1 } else { PUBLISHERS },
-        pace,
-        seed,
-    )
-    .await;
-    world.end();
+/// The only stream of a run in [`Mix::Tier`].
+fn choose_tiered_stream(tier: &SimTier, variant: Variant) -> Spec {
+    let consumers: &[&str] = if chance(70) { &[LATE] } else { &["c"] };
+    Spec {
+        kind: if chance(70) { Kind::Plain } else { Kind::Limited },
+        replicas: pick([1, 2, 3, 3, 3]).unwrap_or(3),
+        expires: variant == Variant::Expiring,
+        tier: Some(Tiered {
+            consumers: Some(consumers),
+            pause: ms(12),
+            ..draw_settings(tier)
+        }),
+        ..Spec::plain(1)
+    }
 }
 
-async fn run_scenario(
-    world: &World,
-    mut operator: Operator,
-    publishers: u64,
-    pace: Pace,
-    seed: u64,
-) -> Option<()> {
+fn draw_settings(tier: &SimTier) -> Tiered {
+    Tiered {
+        limits: tier.draw_limits(),
+        compresses: chance(30),
+        consumers: None,
+        pause: Duration::ZERO,
+    }
+}
+
+async fn simulate(checks: Arc<Checks>, mix: Mix, pace: Pace, seed: u64) -> Coverage {
+    let world = if mix == Mix::Tier {
+        let tier = SimTier::new([25, 80, 250], seed % RESTORE_EVERY == 1);
+        let variant = match Variant::of(seed) {
+            Variant::Expiring if !tier.will_restore => Variant::Expiring,
+            Variant::Encrypted => Variant::Encrypted,
+            _ => Variant::Plain,
+        };
+        World::new(
+            vec![choose_tiered_stream(&tier, variant)],
+            variant,
+            Some(tier),
+            &checks,
+        )
+    } else {
+        let tier = mix.has_tier(seed).then(|| SimTier::new([100, 250, 1_000], false));
+        let mut streams = choose_streams(seed, is_operated(seed));
+        for spec in &mut streams {
+            spec.tier = tier.as_deref().map(draw_settings);
+        }
+        World::new(streams, Variant::of(seed), tier, &checks)
+    };
+    checks.trace(format_args!("variant: {:?}", world.variant()));
+    if mix == Mix::Tier {
+        run_tier_scenario(&world, pace).await;
+    } else {
+        run_scenario(&world, pace, seed).await;
+    }
+    world.end();
+    world.tier().map(|tier| *tier.coverage.lock()).unwrap_or_default()
+}
+
+const fn is_operated(seed: u64) -> bool {
+    !seed.is_multiple_of(4)
+}
+
+async fn create_consumers(world: &World, spec: &Spec) -> Option<()> {
+    let are_created = || spec.consumers().iter().all(|name| create(world, spec, name));
+    await_check(world, || require(are_created(), "a new stream does not serve")).await
+}
+
+/// Starts the servers, and creates the streams and their consumers.
+async fn set_up(world: &World, operator: &mut Operator) -> Option<()> {
     operator.start(world).await;
     await_check(world, || is_settled(world)).await?;
     for spec in world.streams().iter().filter(|spec| !spec.is_imported) {
         create_stream(world, spec).await;
-        let are_created = || spec.consumers().iter().all(|name| create(world, spec, name));
-        await_check(world, || {
-            are_created()
-                .then_some(())
-                .ok_or_else(|| "a new stream does not serve".into())
-        })
-        .await?;
+        create_consumers(world, spec).await?;
     }
-    let is_published = Arc::new(AtomicBool::new(false));
-    let is_over = || {
-        let flag = Arc::clone(&is_published);
-        move || flag.load(Ordering::Relaxed)
-    };
     for spec in world.streams() {
         world.checks().trace(format_args!("{spec:?}"));
         let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
         world.checks().messages.lock().limit(spec.id, limit);
+    }
+    Some(())
+}
+
+fn is_set(flag: &Arc<AtomicBool>) -> impl Fn() -> bool + Clone + Send + 'static {
+    let flag = Arc::clone(flag);
+    move || flag.load(Ordering::Relaxed)
+}
+
+/// Starts the clients of all streams, for faults of this `duration`. Returns the flag that ends the publishers.
+fn start_clients(world: &World, publishers: Range<u64>, duration: Duration) -> Arc<AtomicBool> {
+    let is_published = Arc::new(AtomicBool::new(false));
+    let is_over = || is_set(&is_published);
+    for spec in world.streams() {
         if spec.expires {
             world.checks().messages.lock().record_purge(spec.id, u64::MAX);
         }
@@ -184,21 +248,56 @@ async fn run_scenario(
             world.checks().order.lock().watch(spec.id);
         }
         for (number, name) in (0..).zip(spec.consumers()) {
+            let delay = (name == LATE).then(|| duration * u32::try_from(50 + random(70)).unwrap_or(0) / 100);
             if spec.is_ordered {
-                (0..2).for_each(|_| spawn(workers(world.clone(), *spec, name.clone(), is_over())));
+                (0..2)
+                    .for_each(|_| spawn_after(delay, workers(world.clone(), *spec, name.clone(), is_over())));
             } else {
-                spawn(subscriber(world.clone(), *spec, name, number));
+                spawn_after(delay, subscriber(world.clone(), *spec, name, number));
             }
         }
-        for number in 0..publishers {
+        for number in publishers.clone() {
             spawn(publisher(world.clone(), *spec, number, is_over()));
         }
         if matches!(spec.kind, Kind::Limited | Kind::Plain) {
             spawn(cleaner(world.clone(), *spec, is_over()));
         }
     }
+    is_published
+}
+
+fn spawn_after(delay: Option<Duration>, task: impl Future<Output = ()> + Send + 'static) {
+    spawn(async move {
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        task.await;
+    });
+}
+
+/// Injects faults for `duration`, also into the bucket, and ends them.
+pub(crate) async fn disturb(
+    world: &World,
+    operator: &mut Operator,
+    duration: Duration,
+    pace: Pace,
+    may_change_streams: bool,
+) {
+    let faults = pin!(inject_faults(world, operator, duration, pace));
+    select(faults, pin!(disturb_tier(world, may_change_streams))).await;
+    repair_bucket(world);
+}
+
+async fn run_scenario(world: &World, pace: Pace, seed: u64) -> Option<()> {
+    let (mut operator, publishers) = if is_operated(seed) {
+        (Operator::busy(world), 1)
+    } else {
+        (Operator::calm(world), PUBLISHERS)
+    };
+    set_up(world, &mut operator).await?;
+    let is_published = start_clients(world, 0..publishers, FAULT_DURATION);
     if world.variant() == Variant::Deletions {
-        spawn(create_and_delete(world.clone(), is_over()));
+        spawn(create_and_delete(world.clone(), is_set(&is_published)));
     }
     if chance(40) {
         move_consumer(world);
@@ -212,9 +311,35 @@ async fn run_scenario(
     if let Some(drill) = Drill::of(seed) {
         drill.run(world).await?;
     }
-    inject_faults(world, &mut operator, FAULT_DURATION, pace).await;
+    disturb(world, &mut operator, FAULT_DURATION, pace, true).await;
     clean_up(world).await;
     operator.import(world).await;
     spawn(rebuild_clusters(world.clone()));
+    heal(world, &is_published).await
+}
+
+async fn run_tier_scenario(world: &World, pace: Pace) -> Option<()> {
+    let mut operator = Operator::small(world);
+    set_up(world, &mut operator).await?;
+    let is_published = start_clients(world, 0..1, TIER_FAULT_DURATION);
+    disturb(world, &mut operator, TIER_FAULT_DURATION, pace, true).await;
+    if world.tier()?.will_restore && !world.checks().is_forfeited(1) {
+        return restore::run(world, pace).await;
+    }
+    heal(world, &is_published).await?;
+    delete_streams(world).await
+}
+
+/// Goes on with a cluster that has restored its stream.
+pub(crate) async fn load_and_heal(
+    world: &World,
+    mut operator: Operator,
+    duration: Duration,
+    pace: Pace,
+) -> Option<()> {
+    // The recovery point may be older than a consumer.
+    create_consumers(world, world.streams().first()?).await?;
+    let is_published = start_clients(world, 1..2, duration);
+    disturb(world, &mut operator, duration, pace, true).await;
     heal(world, &is_published).await
 }

@@ -8,7 +8,8 @@ use natterjack_jetstream::stream::{Context, Create, NoStreams, check_create};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::extensions::{DEAD_LETTER, ORDER_BY};
-use natterjack_jsapi::stream::{Retention, StreamConfig, StreamRequest};
+use natterjack_jsapi::stream::{Compression, Retention, StreamConfig, StreamRequest};
+use natterjack_tier::Limits;
 
 /// A kind of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub(crate) enum Kind {
 pub(crate) const ACCOUNT: &str = "$G";
 /// The consumer with two replicas, which has a group of its own while its stream has more.
 pub(crate) const OWN_GROUP: &str = "own";
+/// The consumer of a tiered stream whose client starts late, so that it reads offloaded messages.
+pub(crate) const LATE: &str = "late";
 /// `ack_wait` of all consumers.
 pub(crate) const ACK_WAIT: Duration = Duration::from_secs(1);
 /// `max_msgs` of the limited stream.
@@ -49,6 +52,18 @@ pub(crate) struct Spec {
     pub(crate) is_ordered: bool,
     /// Whether its messages expire.
     pub(crate) expires: bool,
+    pub(crate) tier: Option<Tiered>,
+}
+
+/// What a stream with a tier has at its creation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tiered {
+    pub(crate) limits: Limits,
+    pub(crate) compresses: bool,
+    /// Its consumers, in place of those of its kind.
+    pub(crate) consumers: Option<&'static [&'static str]>,
+    /// What its publishers wait after each message, besides their pace.
+    pub(crate) pause: Duration,
 }
 
 impl Spec {
@@ -61,6 +76,7 @@ impl Spec {
             is_imported: false,
             is_ordered: false,
             expires: false,
+            tier: None,
         }
     }
 
@@ -90,10 +106,16 @@ impl Spec {
             config: config.clone(),
             pedantic: false,
         };
-        let checked = match check_create(&self.name(), &request, &context) {
+        let mut checked = match check_create(&self.name(), &request, &context) {
             Ok(Create::New(checked)) => checked,
             Ok(Create::Existing) | Err(_) => config,
         };
+        if let Some(tiered) = self.tier {
+            crate::tier::configure(&mut checked, Some(tiered.limits));
+            if tiered.compresses {
+                checked.compression = Compression::S2;
+            }
+        }
         // Set after the check, which would shorten the duplicate window that publishers rely on.
         let max_age = Nanos(if self.expires { MAX_AGE_NS } else { 0 });
         StreamConfig {
@@ -106,6 +128,9 @@ impl Spec {
     /// Names of its consumers.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let names: &[&str] = match self.kind {
+            _ if let Some(names) = self.tier.and_then(|tiered| tiered.consumers) => names,
+            Kind::Plain if self.tier.is_some() => &["c", OWN_GROUP, LATE],
+            Kind::Limited if self.tier.is_some() => &["c", LATE],
             Kind::Plain => &["c", OWN_GROUP],
             Kind::Limited | Kind::WorkQueue => &["c"],
             Kind::Interest => &["c", "d"],

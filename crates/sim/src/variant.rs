@@ -2,6 +2,28 @@
 
 use crate::Drill;
 
+/// Which seeds have a tier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mix {
+    /// Half of them; the others are the same runs as with `untiered`
+    Ordinary,
+    /// None
+    Untiered,
+    /// All, in short runs with one stream on a small cluster
+    Tier,
+}
+
+impl Mix {
+    pub(crate) const fn has_tier(self, seed: u64) -> bool {
+        match self {
+            // Unlike a remainder, this is independent of everything else that seeds take turns in.
+            Self::Ordinary => seed.count_ones() % 2 == 1,
+            Self::Untiered => false,
+            Self::Tier => true,
+        }
+    }
+}
+
 /// What sets a run apart. Seeds take turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Variant {

@@ -18,6 +18,8 @@ use crate::disk::ServerDisk;
 use crate::network::Network;
 use crate::server::{ClientMessage, ReplicaHandle, Server, SimReplica};
 use crate::streams::{ACCOUNT, Spec};
+use crate::tier::SimTier;
+use crate::tier::bucket::SimBucket;
 use crate::time::{ms, now, pick, random, sleep, spawn};
 use crate::variant::Variant;
 
@@ -57,6 +59,7 @@ struct Shared {
     clocks: Mutex<BTreeMap<ServerId, Clock>>,
     streams: Vec<Spec>,
     variant: Variant,
+    tier: Option<Arc<SimTier>>,
     /// The last assignment in the trace.
     traced: Mutex<u64>,
     clients: Mutex<BTreeMap<String, Client>>,
@@ -69,11 +72,17 @@ struct Shared {
 pub(crate) struct World(Arc<Shared>);
 
 impl World {
-    pub(crate) fn new(streams: Vec<Spec>, variant: Variant, checks: &Arc<Checks>) -> Self {
+    pub(crate) fn new(
+        streams: Vec<Spec>,
+        variant: Variant,
+        tier: Option<Arc<SimTier>>,
+        checks: &Arc<Checks>,
+    ) -> Self {
         Self(Arc::new(Shared {
             checks: Arc::clone(checks),
             streams,
             variant,
+            tier,
             ..Shared::default()
         }))
     }
@@ -92,6 +101,22 @@ impl World {
 
     pub(crate) fn variant(&self) -> Variant {
         self.0.variant
+    }
+
+    pub(crate) fn tier(&self) -> Option<&Arc<SimTier>> {
+        self.0.tier.as_ref()
+    }
+
+    /// The bucket as `server` reaches it, if `stream` is one with a tier.
+    pub(crate) fn bucket(&self, server: ServerId, stream: u64) -> Option<SimBucket> {
+        let tier = self
+            .tier()
+            .filter(|_| self.streams().iter().any(|spec| spec.id == stream))?;
+        Some(SimBucket {
+            tier: Arc::clone(tier),
+            server,
+            checks: Arc::clone(self.checks()),
+        })
     }
 
     pub(crate) fn lull(&self) -> &Mutex<Range<Duration>> {
@@ -245,6 +270,11 @@ impl World {
         Some(leaders.max_by_key(|(term, _)| *term)?.1.with(work))
     }
 
+    /// The server that leads a stream.
+    pub(crate) fn leader_of(&self, stream: u64) -> Option<ServerId> {
+        self.with_leader(stream, |replica, _| replica.server())
+    }
+
     /// Offers a client's message to every replica that its server `home` can reach. `handle` returns `None` on a
     /// replica that does not subscribe to it.
     pub(crate) fn send_to_stream<T>(
@@ -325,6 +355,9 @@ impl World {
     /// Sets the offset and the drift of a server's wall clock.
     pub(crate) fn set_clock(&self, id: ServerId, ahead: i64, drift: i64) {
         self.0.clocks.lock().insert(id, Clock { ahead, drift });
+        if let Some(tier) = self.tier() {
+            tier.folders.lock().has_wrong_clocks = true;
+        }
     }
 
     /// Creates a client of server `home`, which receives the messages for `name`.

@@ -1,6 +1,6 @@
 //! Runs of a few seeds. `cargo xtask sim` runs many, with optimisation.
 
-use natterjack_sim::{Pace, run, run_at};
+use natterjack_sim::{Coverage, Mix, Pace, run, run_at, run_in};
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
@@ -16,6 +16,31 @@ fn ordered_consumers_keep_their_order() {
     let report = run(194, false);
     assert_eq!(report.violation, None);
     assert!(report.acknowledged > 100, "{} acks", report.acknowledged);
+}
+
+#[test]
+fn tiered_streams_lose_nothing() {
+    let mut total = Coverage::default();
+    for seed in 0..12 {
+        let report = run_in(Mix::Tier, seed, Pace::Steady, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        total += report.tier;
+    }
+    let counts = [
+        total.merges,
+        total.rewrites,
+        total.cold_reads,
+        total.removals,
+        total.restores,
+    ];
+    assert!(!counts.contains(&0), "{total:?}");
+}
+
+#[test]
+fn a_run_with_a_restore_is_repeatable() {
+    let one = run_in(Mix::Tier, 1, Pace::Steady, true);
+    assert_eq!(one.tier.restores, 1);
+    assert_eq!(one, run_in(Mix::Tier, 1, Pace::Steady, true));
 }
 
 /// A message is erased while a snapshot with it is being sent.

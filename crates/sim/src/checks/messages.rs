@@ -43,6 +43,12 @@ impl Messages {
         self.stream(stream_id).max_msgs = max_msgs;
     }
 
+    /// Records that the operator requests at most `max_msgs`. Returns the lowest limit so far.
+    pub(crate) fn lower_limit(&mut self, stream_id: u64, max_msgs: u64) -> u64 {
+        let limit = &mut self.stream(stream_id).max_msgs;
+        *limit.insert(limit.map_or(max_msgs, |limit| limit.min(max_msgs)))
+    }
+
     /// Records that a client requests a purge of everything before `up_to`.
     pub(crate) fn record_purge(&mut self, stream_id: u64, up_to: u64) {
         let stream = self.stream(stream_id);

@@ -1,5 +1,6 @@
 //! Invariants that must hold in every run, whatever fails, one per file. The first violation ends the run.
 
+pub(crate) mod bucket;
 pub(crate) mod copies;
 pub(crate) mod deliveries;
 pub(crate) mod digests;
@@ -11,8 +12,10 @@ pub(crate) mod order;
 pub(crate) mod syncs;
 pub(crate) mod votes;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -42,6 +45,9 @@ pub(crate) struct Checks {
     pub(crate) order: Mutex<order::Order>,
     pub(crate) leases: Mutex<leases::Leases>,
     pub(crate) copies: Mutex<copies::Copies>,
+    pub(crate) savings: Mutex<BTreeMap<u64, bucket::Saving>>,
+    /// For a second cluster, the checks of the first, which have the trace and the violation.
+    first: Option<Arc<Self>>,
     violation: Mutex<Option<String>>,
     has_violation: AtomicBool,
     trace: Mutex<Trace>,
@@ -55,9 +61,23 @@ impl Checks {
         checks
     }
 
+    /// Creates the checks of a second cluster in the same run.
+    pub(crate) fn second(first: &Arc<Self>) -> Self {
+        Self {
+            first: Some(Arc::clone(first)),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn is_second(&self) -> bool {
+        self.first.is_some()
+    }
+
     /// Records the result of a check.
     pub(crate) fn record(&self, result: CheckResult) {
-        if let Err(why) = result {
+        if let Some(first) = &self.first {
+            first.record(result.map_err(|why| format!("second cluster: {why}")));
+        } else if let Err(why) = result {
             self.trace(format_args!("VIOLATION: {why}"));
             self.violation.lock().get_or_insert(why);
             self.has_violation.store(true, Ordering::Relaxed);
@@ -79,7 +99,11 @@ impl Checks {
 
     /// Whether an invariant was violated, so that the run can end.
     pub(crate) fn has_violation(&self) -> bool {
-        self.has_violation.load(Ordering::Relaxed)
+        self.first
+            .as_deref()
+            .unwrap_or(self)
+            .has_violation
+            .load(Ordering::Relaxed)
     }
 
     pub(crate) fn violation(&self) -> Option<String> {
@@ -88,6 +112,9 @@ impl Checks {
 
     /// Writes a line of the trace.
     pub(crate) fn trace(&self, line: fmt::Arguments<'_>) {
+        if let Some(first) = &self.first {
+            return first.trace(format_args!("second: {line}"));
+        }
         let at = now();
         let text = format!("{:>10.4} {line}", at.as_secs_f64());
         let mut trace = self.trace.lock();

@@ -3,6 +3,7 @@
 mod deletions;
 mod disks;
 mod requests;
+mod tier;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use std::time::Duration;
 pub(crate) use deletions::{are_deleted, create_and_delete};
 pub(crate) use disks::may_lose_disk;
 use natterjack_raft::member::ServerId;
-pub(crate) use requests::create_stream;
+pub(crate) use requests::{create_stream, create_with};
+pub(crate) use tier::{disturb_tier, repair_bucket, update};
 
 use crate::disk::Image;
 use crate::faults::Outages;
@@ -92,6 +94,13 @@ impl Operator {
                 .collect(),
             10,
         )
+    }
+
+    /// Sets up three or four servers, and an operator who scales and moves streams, and wipes disks.
+    pub(crate) fn small(world: &World) -> Self {
+        (0..3 + u64::from(chance(25))).for_each(|_| _ = world.add(CLUSTERS[0]));
+        let actions = [Action::Move, Action::Scale, Action::Wipe];
+        Self::new(actions.into_iter().filter(|_| chance(40)).collect(), 25)
     }
 
     /// Sets up 1 to 9 servers in up to three clusters, some without JetStream.

@@ -7,7 +7,7 @@ use natterjack_cluster::assignment::{moves, placement};
 use natterjack_cluster::{Node as _, membership};
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::errors;
-use natterjack_jsapi::stream::Placement;
+use natterjack_jsapi::stream::{Placement, StreamConfig};
 use natterjack_raft::member::ServerId;
 
 use super::Action;
@@ -31,9 +31,13 @@ pub(super) fn request<F: Future<Output: Debug> + Send + 'static>(
 
 /// Creates a stream, with fewer replicas if the cluster has too few servers.
 pub(crate) async fn create_stream(world: &World, spec: &Spec) -> Option<u64> {
-    let (leader, mut config) = (world.meta_leader()?, spec.config());
+    create_with(world, spec.config()).await
+}
+
+pub(crate) async fn create_with(world: &World, mut config: StreamConfig) -> Option<u64> {
+    let leader = world.meta_leader()?;
     let cluster = world.machine(world.any_server()).cluster;
-    for replicas in (1..=spec.replicas).rev() {
+    for replicas in (1..=config.num_replicas).rev() {
         config.num_replicas = replicas;
         if let Ok(servers) = placement::choose_near(&*leader, Some(cluster), None, &config).await {
             let entry = Entry::Create(Box::new(Assigned::new(

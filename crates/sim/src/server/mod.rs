@@ -4,6 +4,7 @@ mod consumers;
 mod links;
 mod output;
 mod replica;
+mod tier;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;

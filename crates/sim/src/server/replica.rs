@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use natterjack_cluster::LocalReplica;
 use natterjack_cluster::driver::{Absence, MemberEvent, RaftDriver, ReplicaDriver, Sink};
 use natterjack_cluster::reconcile::{Loaded, Opening, Source};
-use natterjack_jetstream::{Now, StreamGroup};
+use natterjack_jetstream::{Command, Now, StreamGroup};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_raft::member::{Event, LogStorage as _, NeedsSnapshot, Payload, Position, ServerId, epoch_of};
-use natterjack_store::{EntryBody, Seq};
+use natterjack_store::{EntryBody, Seq, flags};
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -23,12 +23,14 @@ use super::Member;
 use super::consumers::Groups;
 use super::links::Links;
 use super::output::{Outbox, text};
+use super::tier::Tiering;
 use crate::checks::deliveries::Progress;
 use crate::checks::messages::Content;
 use crate::disk::Identity;
 use crate::faults::has_absences;
 use crate::streams::{ACCOUNT, id_of, names};
 use crate::time::{self, chance, ms, random};
+use crate::variant::Variant;
 
 /// Interval of the store's maintenance.
 const UPKEEP_INTERVAL: Duration = ms(250);
@@ -36,6 +38,9 @@ const UPKEEP_INTERVAL: Duration = ms(250);
 const ROUND_MESSAGES: usize = 1024;
 /// States are compared at each entry whose index is a multiple of this.
 const DIGEST_INTERVAL: u64 = 16;
+
+/// Size of a tiered stream's segments, bytes. The store offloads sealed ones at once.
+const TIERED_SEGMENT_BYTES: u64 = 4096;
 
 type Call = Box<dyn FnOnce(&mut SimReplica, Now) + Send>;
 
@@ -57,6 +62,7 @@ pub(crate) struct SimReplica {
     pub(crate) driver: ReplicaDriver<SimRuntime>,
     pub(super) groups: Groups,
     pub(crate) outbox: Outbox,
+    pub(crate) tiering: Option<Tiering>,
     pub(super) repair_at: Duration,
     upkeep_at: Duration,
     is_closed: bool,
@@ -97,7 +103,11 @@ fn load(links: &Links, opening: &Opening, identity: Identity) -> io::Result<Load
     );
     let source = source.unwrap_or_else(|| Source::New(disk.next_id()));
     disk.record(group, source.id(), stream, assigned.created);
-    let opened = opening.open_files(&disk.store()?, source, &disk.stream_options());
+    let mut options = disk.stream_options();
+    if world.tier().is_some() && world.variant() != Variant::Linked {
+        options.segment_bytes = TIERED_SEGMENT_BYTES;
+    }
+    let opened = opening.open_files(&disk.store()?, source, &options);
     if opened.is_err() && matches!(source, Source::New(_)) {
         disk.remove(group);
     }
@@ -154,6 +164,7 @@ impl ReplicaHandle {
         let member = Arc::clone(driver.member());
         let replica = Arc::new(Mutex::new(SimReplica {
             links: Arc::clone(links),
+            tiering: Tiering::start(links, identity, &inbox, &mut group),
             identity,
             inbox,
             group,
@@ -268,10 +279,11 @@ impl LocalReplica<SimRuntime> for ReplicaHandle {
     fn suspend(&self, needed: Option<NeedsSnapshot>) -> BoxFuture<'_, Option<Member>> {
         Box::pin(ready(self.with(|replica, _| {
             let member = replica.driver.suspend(needed)?;
-            replica
+            let outcomes = replica
                 .driver
                 .replica
                 .step_down(&mut replica.group, &mut replica.outbox);
+            replica.complete_commits(outcomes);
             replica.group.stop_serving(&mut replica.outbox);
             Some(member)
         })))
@@ -295,6 +307,10 @@ impl SimReplica {
         self.driver.replica.leads()
     }
 
+    pub(crate) fn server(&self) -> ServerId {
+        self.links.me
+    }
+
     fn trace(&self, text: std::fmt::Arguments<'_>) {
         let world = &self.links.world;
         world
@@ -311,8 +327,10 @@ impl SimReplica {
             (self.outbox.progress.stream, committed) = (at.0, Some(payload.clone()));
         }
         let before = self.term();
-        self.driver
+        let outcomes = self
+            .driver
             .on_event(&mut self.group, event, now, &mut self.outbox);
+        self.complete_commits(outcomes);
         if let Some((at, payload)) = self.driver.member().applied_state().at.zip(committed) {
             self.check_entry(at, &payload);
             if let Some(term) = before.filter(|term| *term < at.term) {
@@ -354,6 +372,7 @@ impl SimReplica {
                 if let EntryBody::Messages(batch) = body {
                     batch
                         .records()
+                        .filter(|(_, record)| record.flags() & flags::SKIP == 0)
                         .take(1)
                         .for_each(|(_, record)| self.check_subject(record.subject()));
                 }
@@ -362,6 +381,13 @@ impl SimReplica {
                 checks.copies.lock().commit_without_content(group, key, at);
                 self.trace(format_args!("applies {at} {payload:?}"));
             }
+        }
+        if let Some(tiering) = &self.tiering
+            && let Payload::Own(_, EntryBody::Command(bytes)) | Payload::Body(EntryBody::Command(bytes)) =
+                payload
+        {
+            let (bucket, command) = (tiering.bucket(), Command::decode(bytes));
+            bucket.check_entry(stream, at.index.0, command.as_ref(), &self.group);
         }
         if at.index.0.is_multiple_of(DIGEST_INTERVAL) && self.group.store().state().last_seq > Seq::ZERO {
             let is_same = checks
@@ -376,6 +402,11 @@ impl SimReplica {
     fn check_status(&mut self) {
         if self.driver.is_suspended() || self.links.world.disk(self.links.me).is_faulty() {
             return;
+        }
+        if let Some(tiering) = &self.tiering {
+            tiering
+                .bucket()
+                .check_stubs(self.identity.stream, &mut self.group);
         }
         let (me, status) = (self.links.me, self.driver.member().status());
         let saved = self.group.store().checkpointed();
@@ -427,6 +458,9 @@ impl SimReplica {
         if time::now() >= self.upkeep_at {
             self.upkeep(now);
         }
+        if let Some(tiering) = &mut self.tiering {
+            tiering.observe(&mut self.group, self.driver.is_suspended());
+        }
     }
 
     /// Runs the store's maintenance, and makes a checkpoint if the store asks for one.
@@ -445,7 +479,8 @@ impl SimReplica {
             }
         }
         // Frequent checkpoints make a server that is down for seconds need entries which its peers have purged.
-        if upkeep.wants_checkpoint || has_absences() && chance(25) {
+        // They also move messages into segments, from where they can be offloaded.
+        if upkeep.wants_checkpoint || (has_absences() || self.tiering.is_some()) && chance(25) {
             self.checkpoint();
         }
     }
@@ -479,7 +514,7 @@ impl SimReplica {
 
     /// Leaves all groups, and returns their members to be stopped.
     pub(super) fn close(&mut self) -> Vec<Member> {
-        self.is_closed = true;
+        (self.is_closed, self.tiering) = (true, None);
         self.driver.raft.close();
         self.groups
             .close()
@@ -487,11 +522,17 @@ impl SimReplica {
             .collect()
     }
 
-    /// All messages that can be read.
+    /// All messages that can be read, from the disk or the bucket.
     pub(crate) fn content(&mut self) -> Content {
         let state = self.group.store().state();
         let all = (state.first_seq.0..=state.last_seq.0).filter_map(|seq| {
-            let message = self.group.store().load(Seq(seq)).ok()?;
+            let mut message = self.group.store().load(Seq(seq)).ok()?;
+            if message.is_stub() {
+                let saved = self.links.world.tier()?.message(self.group.manifest()?, Seq(seq));
+                message = saved.filter(|saved| {
+                    (saved.subject(), saved.ts_ns()) == (message.subject(), message.ts_ns())
+                })?;
+            }
             self.check_subject(message.subject());
             Some((seq, text(message.payload())))
         });

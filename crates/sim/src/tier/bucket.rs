@@ -1,0 +1,197 @@
+//! An object store whose requests are delayed, fail, lose their answers, or take effect after they have timed out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_raft::member::ServerId;
+use natterjack_tier::{Bucket, BucketError, Condition, Head, Listing, Version};
+use tokio::sync::oneshot;
+
+use super::SimTier;
+use crate::checks::Checks;
+use crate::time::{chance, ms, random, sleep, spawn, us};
+
+/// The faults in effect.
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    /// Percentage of the requests that time out. They take effect before that, after it, or never.
+    pub(crate) timeout_percent: u64,
+    /// Servers that cannot reach the bucket.
+    pub(crate) cut_off: BTreeSet<ServerId>,
+    /// Servers whose requests take long.
+    pub(crate) slow: BTreeSet<ServerId>,
+    /// Whether only pieces can be written.
+    pub(crate) refuses_heads: bool,
+    /// Keys of objects that are missing until the faults end.
+    pub(crate) hidden: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Objects {
+    /// Each object with the number of its write.
+    pub(crate) stored: BTreeMap<String, (Bytes, u64)>,
+    writes: u64,
+    /// Keys of objects that the bucket has lost for good.
+    pub(crate) vanished: BTreeSet<String>,
+    /// Number of requests that have yet to take effect.
+    pub(crate) in_flight: usize,
+    /// The key of the last write that was sent.
+    pub(crate) last_put: String,
+    pub(crate) faults: Faults,
+}
+
+/// One server's connection to the bucket.
+#[derive(Clone)]
+pub(crate) struct SimBucket {
+    pub(crate) tier: Arc<SimTier>,
+    pub(crate) server: ServerId,
+    /// Those of the server's cluster.
+    pub(crate) checks: Arc<Checks>,
+}
+
+fn timed_out() -> BucketError {
+    BucketError::Unavailable("the request has timed out".into())
+}
+
+impl SimBucket {
+    /// The time of a request or an answer. The rules rely on a write taking effect within `delete_delay`, or never.
+    fn latency(&self, is_slow: bool) -> Duration {
+        if is_slow {
+            self.tier.delete_delay * u32::try_from(random(90)).unwrap_or(0) / 100
+        } else {
+            us(500 + random(8_000))
+        }
+    }
+
+    /// Sends a request, which takes effect even if its sender has stopped by then.
+    async fn request<T: Send + 'static>(
+        &self,
+        effect: impl FnOnce(&Self) -> Result<T, BucketError> + Send + 'static,
+    ) -> Result<T, BucketError> {
+        let (is_cut_off, is_slow, times_out) = {
+            let faults = &self.tier.objects.lock().faults;
+            (
+                faults.cut_off.contains(&self.server),
+                faults.slow.contains(&self.server),
+                chance(faults.timeout_percent),
+            )
+        };
+        if is_cut_off || times_out && chance(30) {
+            sleep(ms(random(100))).await;
+            return Err(timed_out());
+        }
+        let (bucket, (sender, answer)) = (self.clone(), oneshot::channel());
+        let latency = self.latency(is_slow || times_out && chance(50));
+        self.tier.objects.lock().in_flight += 1;
+        spawn(async move {
+            sleep(latency).await;
+            bucket.tier.objects.lock().in_flight -= 1;
+            let _sender_stopped = sender.send(effect(&bucket));
+        });
+        if times_out {
+            sleep(ms(random(50))).await;
+            return Err(timed_out());
+        }
+        let answer = answer.await.unwrap_or_else(|_| Err(timed_out()));
+        sleep(self.latency(is_slow && chance(50))).await;
+        answer
+    }
+
+    fn write(&self, key: &str, content: Bytes, condition: &Condition) -> Result<Version, BucketError> {
+        let (mut objects, is_head) = (self.tier.objects.lock(), key.ends_with("/head"));
+        let version = objects
+            .stored
+            .get(key)
+            .map(|(_, write)| Version(write.to_string()));
+        match condition {
+            _ if is_head && objects.faults.refuses_heads => {
+                return Err(BucketError::Refused("denied".into()));
+            }
+            Condition::Absent if version.is_some() => return Err(BucketError::Conflict),
+            Condition::Matches(expected) if version.as_ref() != Some(expected) => {
+                return Err(BucketError::Conflict);
+            }
+            _ => objects.writes += 1,
+        }
+        let write = objects.writes;
+        objects.stored.insert(key.to_owned(), (content.clone(), write));
+        if is_head && Head::from_object(&content).is_ok_and(|head| head.is_deleted) {
+            // Nobody brings back the missing pieces of a deleted stream.
+            let Objects { stored, faults, .. } = &mut *objects;
+            let folder = key.trim_end_matches("head");
+            stored.retain(|key, _| !(key.starts_with(folder) && faults.hidden.contains(key)));
+        }
+        let was_repeated = is_head && chance(objects.faults.timeout_percent / 2);
+        drop(objects);
+        self.checks.trace(format_args!("{} writes {key}", self.server));
+        self.check_write(key, &content, version.is_some());
+        // The client's second attempt fails on the first.
+        (!was_repeated)
+            .then(|| Version(write.to_string()))
+            .ok_or(BucketError::Conflict)
+    }
+}
+
+impl Bucket for SimBucket {
+    async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<(Bytes, Version), BucketError> {
+        let key = key.to_owned();
+        let read = move |bucket: &Self| {
+            let objects = bucket.tier.objects.lock();
+            let found = objects.stored.get(&key);
+            let (object, write) = found
+                .filter(|_| !objects.faults.hidden.contains(&key))
+                .ok_or(BucketError::NotFound)?;
+            let clamp = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(object.len());
+            let range = range.map_or(0..object.len(), |range| clamp(range.start)..clamp(range.end));
+            Ok((object.slice(range), Version(write.to_string())))
+        };
+        self.request(read).await
+    }
+
+    async fn put(&self, key: &str, content: Bytes, condition: Condition) -> Result<Version, BucketError> {
+        let key = key.to_owned();
+        self.tier.objects.lock().last_put.clone_from(&key);
+        self.request(move |bucket| bucket.write(&key, content, &condition))
+            .await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), BucketError> {
+        let key = key.to_owned();
+        let delete = move |bucket: &Self| {
+            let existed = bucket.tier.objects.lock().stored.remove(&key).is_some();
+            if existed {
+                bucket
+                    .checks
+                    .trace(format_args!("{} deletes {key}", bucket.server));
+                bucket.check_deletion(&key);
+            }
+            Ok(())
+        };
+        self.request(delete).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, BucketError> {
+        let prefix = if folder.is_empty() {
+            String::new()
+        } else {
+            format!("{folder}/")
+        };
+        let list = move |bucket: &Self| {
+            let (objects, mut listing) = (bucket.tier.objects.lock(), Listing::default());
+            let keys = objects.stored.keys();
+            let visible = keys.filter(|key| !objects.faults.hidden.contains(*key));
+            for name in visible.filter_map(|key| key.strip_prefix(&prefix)) {
+                match name.split_once('/') {
+                    Some((folder, _)) => listing.folders.push(folder.to_owned()),
+                    None => listing.objects.push(name.to_owned()),
+                }
+            }
+            listing.folders.dedup();
+            Ok(listing)
+        };
+        self.request(list).await
+    }
+}

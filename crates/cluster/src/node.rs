@@ -129,6 +129,10 @@ pub trait Node: Send + Sync + 'static {
 
     fn meta(&self) -> &MetaState<Self::Rt>;
     fn settings(&self) -> Settings;
+    /// The part of its `max_bytes` that a stream of `account` reserves on each of its servers.
+    fn reserved_bytes(&self, _account: &str, config: &StreamConfig) -> i64 {
+        config.max_bytes
+    }
     fn wall_clock(&self) -> GoTime;
     /// Whether the disk accepts writes.
     fn can_write(&self) -> bool;

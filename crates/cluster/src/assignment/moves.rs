@@ -24,7 +24,7 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
 use natterjack_store::seeded;
 
-use super::placement::{check_growth, choose, choose_for_move, choose_near};
+use super::placement::{check_growth, choose, choose_for_move, choose_near, reserving};
 use super::{by_preference, servers_of};
 use crate::Node;
 use crate::rpc::{self, ask, ask_all, ask_leader, await_leader};
@@ -76,7 +76,8 @@ pub async fn update<N: Node>(
         match (is_move, is_scaled) {
             (true, true) => return Err(errors::STREAM_MOVE_AND_SCALE),
             (true, false) => {
-                assign(node, assigned, &choose_near(node, cluster, None, &config).await?).await?
+                let needs = reserving(node, &assigned.account, &config);
+                assign(node, assigned, &choose_near(node, cluster, None, &needs).await?).await?
             }
             (false, _) => scale(node, assigned, &config, replicas).await?,
         }
@@ -109,7 +110,8 @@ async fn scale<N: Node>(
         leader.as_ref().map_or(assigned.preferred, |(id, _)| *id),
     );
     let dropped = kept.split_off(replicas.min(kept.len()));
-    assign(node, assigned, &choose(node, config, &kept, &[]).await?).await?;
+    let needs = reserving(node, &assigned.account, config);
+    assign(node, assigned, &choose(node, &needs, &kept, &[]).await?).await?;
     if leader.is_none() {
         abandon(node, assigned, &dropped).await;
     }
@@ -230,7 +232,8 @@ async fn replace<N: Node>(
         return return_to_origin(node, assigned).await;
     }
     let staying = others(assigned, leaving);
-    let members = match choose(node, &assigned.config, &staying, &[leaving]).await {
+    let needs = reserving(node, &assigned.account, &assigned.config);
+    let members = match choose(node, &needs, &staying, &[leaving]).await {
         Err(_) if may_shrink && !staying.is_empty() => staying,
         chosen => chosen?,
     };
@@ -274,7 +277,8 @@ pub async fn move_off<N: Node>(
         .get_or_insert_default()
         .tags
         .extend_from_slice(tags);
-    let members = choose_for_move(node, &config, &others(assigned, server), server).await?;
+    let needs = reserving(node, &assigned.account, &config);
+    let members = choose_for_move(node, &needs, &others(assigned, server), server).await?;
     assign(node, assigned, &members).await
 }
 
@@ -293,7 +297,7 @@ pub(crate) async fn move_elsewhere<N: Node>(
     assign(
         node,
         assigned,
-        &choose_for_move(node, &config, &[], server).await?,
+        &choose_for_move(node, &reserving(node, &assigned.account, &config), &[], server).await?,
     )
     .await
 }

@@ -21,6 +21,14 @@ fn in_any_cluster(config: &StreamConfig) -> StreamConfig {
     config
 }
 
+/// Returns `config` as the functions that choose servers take it: its `max_bytes` is what the stream reserves.
+pub fn reserving(node: &impl Node, account: &str, config: &StreamConfig) -> StreamConfig {
+    StreamConfig {
+        max_bytes: node.reserved_bytes(account, config),
+        ..config.clone()
+    }
+}
+
 /// Chooses new servers for a stream. They are in the cluster that its placement names, if any. Otherwise they are in
 /// `cluster`, the requester's, or in another cluster if that has too few. `server` is the requester's server, if known.
 ///
@@ -174,7 +182,8 @@ pub(crate) async fn check_growth<N: Node>(
     assigned: &Assigned,
     config: &StreamConfig,
 ) -> Result<(), ApiError> {
-    let more = config.max_bytes.saturating_sub(assigned.config.max_bytes.max(0));
+    let reserved = |config| node.reserved_bytes(&assigned.account, config);
+    let more = reserved(config).saturating_sub(reserved(&assigned.config).max(0));
     let Some(more) = u64::try_from(more).ok().filter(|more| *more > 0) else {
         return Ok(());
     };
@@ -196,7 +205,8 @@ async fn free_space<N: Node>(node: &N, storage: Storage) -> BTreeMap<ServerId, u
         .collect();
     node.meta().read(|registry| {
         for assigned in registry.streams().filter(|a| a.config.storage == storage) {
-            let reserved = u64::try_from(assigned.config.max_bytes).unwrap_or(0);
+            let reserved = node.reserved_bytes(&assigned.account, &assigned.config);
+            let reserved = u64::try_from(reserved).unwrap_or(0);
             let hosts = free.iter_mut().filter(|(id, _)| assigned.members.contains(id));
             hosts.for_each(|(_, free)| *free = free.saturating_sub(reserved));
         }

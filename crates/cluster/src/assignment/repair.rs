@@ -19,7 +19,7 @@ use natterjack_store::seeded;
 use rand::seq::SliceRandom as _;
 use tokio::sync::RwLockWriteGuard;
 
-use super::placement::{choose, choose_near};
+use super::placement::{choose, choose_near, reserving};
 use super::{by_preference, moves};
 use crate::rpc::{self, ask_all};
 use crate::runtime::{AsyncRuntime as _, sleep};
@@ -88,7 +88,7 @@ async fn add_servers<N: Node>(
     kept: &[ServerId],
     excluded: &[ServerId],
 ) -> Option<Vec<ServerId>> {
-    let mut config = assigned.config.clone();
+    let mut config = reserving(node, &assigned.account, &assigned.config);
     while usize::try_from(config.num_replicas).is_ok_and(|count| count > kept.len()) {
         match choose(node, &config, kept, excluded).await {
             Ok(servers) if kept.iter().all(|id| servers.contains(id)) => return Some(servers),
@@ -111,7 +111,7 @@ async fn replace_removed<N: Node>(node: &N, assigned: &Assigned, cluster: &BTree
         None if !kept.is_empty() => kept,
         // The stream's whole cluster is gone.
         None => {
-            let mut config = assigned.config.clone();
+            let mut config = reserving(node, &assigned.account, &assigned.config);
             config.num_replicas = 1;
             choose_near(node, None, None, &config).await.ok()?
         }

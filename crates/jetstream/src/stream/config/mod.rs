@@ -5,11 +5,14 @@ mod fields;
 mod origins;
 mod subjects;
 pub(crate) mod texts;
+#[doc(hidden)]
+pub mod tier;
 mod update;
 
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming;
+use natterjack_jsapi::extensions::tier::TierSettings;
 use natterjack_jsapi::stream::{Placement, StreamConfig, StreamRequest};
 use natterjack_jsapi::subjects::{NameProblem, check_name};
 use natterjack_jsapi::versioning;
@@ -30,6 +33,19 @@ pub trait Streams: Sync {
     fn overlaps(&self, subjects: &[String], except: &str) -> bool;
     /// The configurations of all streams.
     fn all(&self) -> Vec<&StreamConfig>;
+    /// The tier settings of a stream with `config` in this account, including those from policies.
+    #[doc(hidden)]
+    fn tier_settings(&self, config: &StreamConfig) -> TierSettings {
+        TierSettings::effective(config, "", &[], &TierSettings::default())
+    }
+    /// The part of its `max_bytes` that such a stream reserves.
+    #[doc(hidden)]
+    fn reserved_bytes(&self, config: &StreamConfig) -> i64 {
+        match config.max_bytes {
+            max_bytes @ 1.. => tier::reserved_bytes(max_bytes, &self.tier_settings(config)),
+            unlimited => unlimited,
+        }
+    }
 }
 
 /// An account without streams.
@@ -90,7 +106,16 @@ pub(crate) fn invalid(text: impl std::fmt::Display) -> ApiError {
 /// # Errors
 /// The first refusal, in nats-server's order.
 pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfig, ApiError> {
-    let mut config = config.clone();
+    check_replacing(None, config, context)
+}
+
+/// Like [`check`], for a configuration that replaces `old` if there is one.
+fn check_replacing(
+    old: Option<&StreamConfig>,
+    config: &StreamConfig,
+    context: &Context<'_>,
+) -> Result<StreamConfig, ApiError> {
+    let mut config = tier::with_kept(old, config).into_owned();
     fields::names(&config)?;
     texts::check_lengths(&config)?;
     fields::limits(&mut config, context)?;
@@ -98,7 +123,8 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
     fields::features(&mut config, context)?;
     origins::check(&mut config, context)?;
     subjects::check(&mut config)?;
-    check_max_bytes(&config, context.environment)?;
+    tier::check(old, &config, context)?;
+    check_max_bytes(&config, context)?;
     subjects::transforms(&mut config, context)?;
     if config
         .placement
@@ -118,8 +144,8 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
 }
 
 /// Checks `max_bytes` against the account's limits for the stream's tier, if there are any.
-fn check_max_bytes(config: &StreamConfig, environment: &Environment) -> Result<(), ApiError> {
-    let Ok(limits) = environment.allowances.limits(config.num_replicas) else {
+fn check_max_bytes(config: &StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
+    let Ok(limits) = context.environment.allowances.limits(config.num_replicas) else {
         return Ok(());
     };
     let limit = match config.storage {
@@ -129,7 +155,11 @@ fn check_max_bytes(config: &StreamConfig, environment: &Environment) -> Result<(
     if limits.max_bytes_required && config.max_bytes <= 0 {
         return Err(errors::STREAM_MAX_BYTES_REQUIRED);
     }
-    if limit > 0 && config.max_bytes > limit {
+    let fits_locally = || {
+        let local_bytes = context.streams.tier_settings(config).local_bytes;
+        local_bytes.is_some_and(|bytes| bytes <= limit.unsigned_abs())
+    };
+    if limit > 0 && config.max_bytes > limit && !fits_locally() {
         return Err(errors::STREAM_MAX_STREAM_BYTES_EXCEEDED);
     }
     Ok(())

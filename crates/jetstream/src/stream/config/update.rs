@@ -5,7 +5,7 @@ use natterjack_jsapi::go_time::Nanos;
 use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamRequest};
 use natterjack_jsapi::{ApiError, errors};
 
-use super::{Context, check, invalid, store_level};
+use super::{Context, check_replacing, invalid, store_level};
 
 /// Checks an update request for the stream called `name` in its subject, configured as `old`, and returns the new configuration
 /// in its stored form. Does not check the effects on existing consumers.
@@ -18,13 +18,13 @@ pub fn check_update(
     request: &StreamRequest,
     context: &Context<'_>,
 ) -> Result<StreamConfig, ApiError> {
-    let config = check(&request.config, context)?;
+    let config = check_replacing(old, &request.config, context)?;
     if config.name != name {
         return Err(errors::STREAM_MISMATCH);
     }
     let old = old.ok_or(errors::STREAM_NOT_FOUND)?;
     // Like nats-server, validate the corrected request again: a correction may violate another rule.
-    let mut config = check(&config, context)?;
+    let mut config = check_replacing(Some(old), &config, context)?;
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);
     }

@@ -17,7 +17,7 @@ struct Extension {
     needs: &'static [&'static str],
 }
 
-const EXTENSIONS: [Extension; 14] = [
+const EXTENSIONS: [Extension; 17] = [
     // A template's streams are named after the subjects that are published to later.
     Extension {
         tail: "STREAM.TEMPLATE.CREATE.*",
@@ -60,6 +60,22 @@ const EXTENSIONS: [Extension; 14] = [
         tail: "STREAM.REDRIVE.*.*",
         name: "REDRIVE",
         needs: &["STREAM.UPDATE.<"],
+    },
+    // With `drop_lost` it deletes messages.
+    Extension {
+        tail: "STREAM.TIER.*",
+        name: "TIER",
+        needs: &["STREAM.INFO.*", "STREAM.MSG.DELETE.*"],
+    },
+    Extension {
+        tail: "TIER.LIST",
+        name: "TIER",
+        needs: &["STREAM.NAMES"],
+    },
+    Extension {
+        tail: "TIER.RESTORE",
+        name: "TIER",
+        needs: &["STREAM.RESTORE.?"],
     },
     Extension {
         tail: "CONSUMER.UNBLOCK.*.*",

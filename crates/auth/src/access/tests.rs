@@ -187,6 +187,9 @@ fn a_deny_entry_covers_the_extensions_near_it() {
         ("$SYS.REQ.SERVER.*.CONNZ", "$SYS.REQ.SERVER.PING.SLOWZ"),
         ("$SYS.REQ.SERVER.*.JSZ", "$SYS.REQ.SERVER.PING.FINDINGZ"),
         ("$JS.API.STREAM.INFO.S", "$JS.API.STREAM.EXPLAIN.S"),
+        ("$JS.API.STREAM.MSG.DELETE.S", "$JS.API.STREAM.TIER.S"),
+        ("$JS.API.STREAM.NAMES", "$JS.API.TIER.LIST"),
+        ("$JS.API.STREAM.RESTORE.S", "$JS.API.TIER.RESTORE"),
         ("$SYS.REQ.SERVER.PING.JSZ", "$SYS.REQ.SERVER.PING.CONSOLE"),
     ] {
         let (lists, unrelated) = (rules(&[], &[denied]), rules(&[], &["$JS.API.CONSUMER.INFO.S.d"]));

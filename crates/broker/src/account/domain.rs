@@ -4,7 +4,7 @@
 use natterjack_subject::transform::Mapping;
 
 /// Suffixes of `$JS.<domain>.API.`, and the subjects that they map to.
-const MAPPED: [(&str, &str); 9] = [
+const MAPPED: [(&str, &str); 10] = [
     ("INFO", "$JS.API.INFO"),
     ("STREAM.>", "$JS.API.STREAM.>"),
     ("CONSUMER.>", "$JS.API.CONSUMER.>"),
@@ -12,6 +12,7 @@ const MAPPED: [(&str, &str); 9] = [
     ("META.>", "$JS.API.META.>"),
     ("SERVER.>", "$JS.API.SERVER.>"),
     ("ACCOUNT.>", "$JS.API.ACCOUNT.>"),
+    ("TIER.>", "$JS.API.TIER.>"),
     ("$KV.>", "$KV.>"),
     ("$OBJ.>", "$OBJ.>"),
 ];

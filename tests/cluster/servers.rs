@@ -48,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) clocks: Option<Clocks>,
     pub(crate) production: Option<Production>,
     pub(crate) given: ScenarioOptions,
+    /// The keys of the `jetstream` block that are about file storage.
+    pub(crate) storage: String,
 }
 
 /// Options of the driver that scenarios ask for.
@@ -72,6 +74,7 @@ impl Cluster {
             clocks: None,
             production: None,
             given: ScenarioOptions::default(),
+            storage: "max_file: 4GB".to_owned(),
         };
         if keep {
             cluster.kept = cluster.folder.take().ok_or("no folder")?.keep();
@@ -113,6 +116,22 @@ impl Cluster {
         Ok(n - 1)
     }
 
+    /// Moves all servers, before their start, to the driver's loopback interface, without the production set-up.
+    pub(crate) fn use_loopback(&mut self) -> Outcome {
+        self.production = None;
+        for node in &mut self.nodes {
+            let ports = free_ports(3)?;
+            (node.client, node.monitor, node.cluster) = (ports[0], ports[1], ports[2]);
+            node.place = Namespace::LOOPBACK;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn is_nats_server(&self) -> Outcome<bool> {
+        let usage = natterjack_tests::finish(&self.server, &["-h"]).await?;
+        Ok(!usage.stdout.contains("natterjack"))
+    }
+
     fn configuration(&self, n: usize) -> Outcome<String> {
         let Node {
             name,
@@ -126,8 +145,9 @@ impl Cluster {
         let ip = place.ip;
         let mut text = format!(
             "server_name: {name}\nlisten: \"{ip}:{client}\"\nhttp: \"{ip}:{monitor}\"\n\
-             jetstream {{ store_dir: {:?}, max_file: 4GB, max_mem: 256MB }}\n",
-            folder.join("store")
+             jetstream {{ store_dir: {:?}, max_mem: 256MB, {} }}\n",
+            folder.join("store"),
+            self.storage
         );
         if !self.nodes[n].is_alone {
             // Not for a server alone: beside other accounts, commit 176696d gives `$G` no JetStream.
@@ -280,7 +300,7 @@ impl Cluster {
         format!("nats://{}:{}", self.nodes[n].place.ip, self.nodes[n].client)
     }
 
-    fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         (0..self.nodes.len()).map(|n| self.url(n)).collect()
     }
 

@@ -24,9 +24,10 @@ const DRIVER: &str = "cluster-test";
 /// The scenarios of `cargo xtask test`, which need neither root nor other tools.
 const SMOKE_SCENARIOS: &str = "form,leader-kill";
 
-/// Builds the server, the driver and the probes, and runs the scenarios.
+/// Builds the server, the CLI, the driver and the probes, and runs the scenarios.
 pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
     let mut driver = driver(workspace, DRIVER)?;
+    build(workspace, "natterjack")?;
     let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
     probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
     run(driver.args(&arguments.given))

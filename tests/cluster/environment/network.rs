@@ -83,12 +83,15 @@ pub(crate) fn sh(script: &str) -> Outcome {
 }
 
 impl Namespace {
+    /// The driver's own namespace.
+    pub(crate) const LOOPBACK: Self = Self {
+        ip: Ipv4Addr::LOCALHOST,
+        holder: None,
+    };
+
     pub(crate) fn new(n: usize) -> Outcome<Self> {
         if !can_cut() {
-            return Ok(Self {
-                ip: Ipv4Addr::LOCALHOST,
-                holder: None,
-            });
+            return Ok(Self::LOOPBACK);
         }
         let mut holder = Command::new("unshare")
             .args(["-n", "sh", "-c", "echo ready; exec cat"])

@@ -8,6 +8,7 @@ mod many;
 mod ordering;
 mod pauses;
 mod random;
+mod tier;
 mod upgrade;
 
 use std::pin::Pin;
@@ -211,6 +212,12 @@ pub(crate) const ALL: &[Scenario] = &[
         about: "Go, Python and JavaScript workers keep the order per key while they crash and leaders are killed",
         is_selected: true,
         run: |c| Box::pin(ordering::run(c)),
+    },
+    Scenario {
+        name: "tier",
+        about: "a stream of ten times the storage limit survives kills, bucket outages and the loss of all disks",
+        is_selected: true,
+        run: |c| Box::pin(tier::run(c)),
     },
     Scenario {
         name: "pauses-step-down",

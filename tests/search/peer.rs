@@ -57,7 +57,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(crate) fn start(program: &Path, count: usize) -> Checked<Self> {
-        let (servers, mut tenant) = (Servers::start(program, count)?, Tenant::default());
+        let (servers, mut tenant) = (Servers::start(program, count, false)?, Tenant::default());
         tenant.connect(&servers)?;
         Ok(Self {
             servers,
@@ -72,6 +72,13 @@ impl Peer {
     /// # Errors
     /// nats-server has crashed or hangs, which is not our finding.
     pub(crate) fn compare(&mut self, step: &Step, ours: &Verdict) -> Checked<Option<Finding>> {
+        // nats-server has no tiers, and would not answer.
+        if step.call.contains("TIER") {
+            if step.call.contains("RESTORE") {
+                self.diverged.insert(step.stream);
+            }
+            return Ok(None);
+        }
         let theirs = self.tenant.perform(&self.servers, step)?;
         self.servers.check_processes()?;
         let is_silent = theirs == Verdict::Unanswered && *ours != theirs;

@@ -56,7 +56,7 @@ impl Target {
     /// The servers do not start.
     pub(crate) fn play(&self, steps: &[Step]) -> Checked<Played> {
         let mut round = Round {
-            servers: Servers::start(&self.program, self.servers)?,
+            servers: Servers::start(&self.program, self.servers, true)?,
             tenant: Tenant::default(),
             bystander: Bystander::default(),
             peer: self

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use natterjack_launcher::{Launcher, Server, Signal, free_ports};
 use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::finding::{Checked, Finding};
 
@@ -40,11 +41,35 @@ pub(crate) struct Servers {
     servers: Vec<Server>,
     /// Bytes of each log that precede a complete cluster, when routes may still close.
     start_up_bytes: Vec<usize>,
+    tiers: TempDir,
+}
+
+/// The block of three tiers below `root`. `drill` reads the folder of `cold`.
+fn tiers_block(root: &Path) -> String {
+    let tier = |name: &str, folder: &str, more: &str| {
+        format!(
+            "{name} {{ url: \"file://{}/{folder}\", upload_interval: \"100ms\", delete_delay: \"500ms\", \
+             cache_size: 4MB, max_account_bytes: {TENANT_BYTES}, {more} }}\n",
+            root.display()
+        )
+    };
+    let tiers = [
+        tier("cold", "cold", ""),
+        tier("encrypted", "encrypted", "key: secret"),
+        tier("drill", "cold", "read_only: true"),
+    ];
+    format!("tiers {{ {} }}", tiers.concat())
 }
 
 impl Servers {
     /// Starts `count` servers with the tenant `A`, the bystander `B` and a system account.
-    pub(crate) fn start(program: &Path, count: usize) -> Checked<Self> {
+    pub(crate) fn start(program: &Path, count: usize, has_tiers: bool) -> Checked<Self> {
+        let tiers = TempDir::with_prefix("natterjack-tiers-")?;
+        let block = if has_tiers {
+            tiers_block(tiers.path())
+        } else {
+            String::new()
+        };
         let ports = free_ports(if count > 1 { count } else { 0 })?;
         let routes: Vec<_> = ports
             .iter()
@@ -54,7 +79,7 @@ impl Servers {
         for index in 0..count {
             let mut config = format!(
                 "server_name: n{}, server_tags: [any], http: \"127.0.0.1:-1\", system_account: SYS\n\
-                 jetstream {{ domain: hub, max_file_store: 256MB, max_memory_store: 256MB }}\n\
+                 jetstream {{ domain: hub, max_file_store: 256MB, max_memory_store: 256MB, {block} }}\n\
                  accounts {{\n\
                    A {{ users: [{{user: a, password: a}}], jetstream {{ max_file: {TENANT_BYTES}, max_mem: {TENANT_BYTES} }} }}\n\
                    B {{ users: [{{user: b, password: b}}], jetstream: enabled }}\n\
@@ -79,6 +104,7 @@ impl Servers {
         let mut servers = Self {
             servers,
             start_up_bytes: Vec::new(),
+            tiers,
         };
         servers.wait_until_healthy()?;
         Ok(servers)
@@ -86,6 +112,11 @@ impl Servers {
 
     pub(crate) fn count(&self) -> usize {
         self.servers.len()
+    }
+
+    /// The folder that has a folder for each tier.
+    pub(crate) fn tiers(&self) -> &Path {
+        self.tiers.path()
     }
 
     pub(crate) fn address(&self, index: usize) -> io::Result<SocketAddr> {

@@ -48,10 +48,20 @@ pub(crate) enum Action {
     Restore {
         seed: u64,
     },
+    /// Waits briefly until the stream has offloaded a message, and copies its objects.
+    Offload(SavedCopy),
     /// Stops or kills all servers, and starts them again.
     Restart {
         kill: bool,
     },
+}
+
+/// A copy of a stream's objects, as another cluster would have left them in the bucket.
+#[derive(Debug, Clone)]
+pub(crate) struct SavedCopy {
+    pub(crate) tier: &'static str,
+    pub(crate) id: String,
+    pub(crate) lacks_piece: bool,
 }
 
 /// A token of a subject.

@@ -25,6 +25,14 @@ fn contents(replica: &Value) -> Value {
     json!({"messages": state["messages"], "bytes": state["bytes"], "first_seq": state["first_seq"], "last_seq": state["last_seq"]})
 }
 
+/// Whether some of a stream's bytes may be only in a bucket, where the account's storage limit does not count them.
+fn may_offload(replica: &Value) -> bool {
+    let metadata = &replica["config"]["metadata"];
+    ["natterjack.local_age", "natterjack.local_bytes"]
+        .iter()
+        .any(|key| metadata.get(key).is_some())
+}
+
 /// Reads the replicas, and checks the tenant's storage on each server.
 fn replicas(servers: &Servers) -> Checked<Replicas> {
     let mut replicas = Replicas::new();
@@ -34,7 +42,7 @@ fn replicas(servers: &Servers) -> Checked<Replicas> {
         for storage in ["file", "memory"] {
             let stored = streams
                 .iter()
-                .filter(|stream| stream["config"]["storage"] == storage);
+                .filter(|stream| stream["config"]["storage"] == storage && !may_offload(stream));
             let bytes = stored
                 .filter_map(|stream| stream["state"]["bytes"].as_u64())
                 .fold(0, u64::saturating_add);

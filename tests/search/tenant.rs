@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ use crate::generate::fields::merge;
 use crate::generate::values::Values;
 use crate::origin;
 use crate::servers::{DEADLINE, Servers};
-use crate::step::{Action, Message, Reply, Step, Token, abridge};
+use crate::step::{Action, Message, Reply, SavedCopy, Step, Token, abridge};
 
 /// Waits for answers. Silence is no fault, since many requests rightly get none.
 pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,7 +121,9 @@ impl Tenant {
         };
         let answer = match &step.action {
             // A single server ignores most calls of the system account.
-            Action::System(message) if servers.count() == 1 => exchange.send_within(message, PULL_TIMEOUT),
+            Action::System(message) if servers.count() == 1 && !message.subject.contains(".API.TIER.") => {
+                exchange.send_within(message, PULL_TIMEOUT)
+            }
             Action::Send(message) | Action::System(message) => exchange.send(message),
             Action::Update { info, subject, patch } => exchange.update(info, subject, patch),
             Action::Ack { pull, ack, replaced } => exchange.ack(pull, ack.clone(), replaced.as_ref()),
@@ -130,6 +133,7 @@ impl Tenant {
                 consumer: 0,
                 servers: servers.count(),
             }),
+            Action::Offload(copy) => exchange.offload(step.stream, copy, servers.tiers()),
             Action::Restart { .. } => Ok(None),
         };
         let verdict = Verdict::of(answer.as_ref().ok().and_then(Option::as_ref));
@@ -143,6 +147,16 @@ impl Tenant {
             Ok(_) => {}
         }
         Ok(verdict)
+    }
+}
+
+/// The stream may replace objects meanwhile, so any copy may be incomplete.
+fn copy_objects(from: &Path, to: &Path, mut skips_piece: bool) {
+    drop(std::fs::create_dir_all(to));
+    for object in std::fs::read_dir(from).into_iter().flatten().flatten() {
+        if object.file_name() == "head" || !std::mem::take(&mut skips_piece) {
+            drop(std::fs::copy(object.path(), to.join(object.file_name())));
+        }
     }
 }
 
@@ -203,6 +217,29 @@ impl Exchange<'_> {
             ack.subject = tokens.join(".");
         }
         self.send_within(&ack, PULL_TIMEOUT)
+    }
+
+    /// Returns the stream's tier status, or nothing if no message is offloaded in time.
+    fn offload(&mut self, stream: usize, copy: &SavedCopy, tiers: &Path) -> Answer {
+        self.sent
+            .push(format!("S{stream} offloads, and is copied to {copy:?}"));
+        let request = Message::api(&format!("STREAM.TIER.S{stream}"), &Value::Null);
+        let deadline = Instant::now() + API_TIMEOUT;
+        while Instant::now() < deadline {
+            let answer = self.client.request(&request, API_TIMEOUT)?;
+            let status = answer.as_ref().map(Received::json).unwrap_or_default();
+            if status["tier"] != copy.tier {
+                return Ok(answer.filter(|_| status.get("error").is_some()));
+            }
+            if status["first_local_seq"].as_u64() > Some(1) && status["saved_seq"] == status["last_seq"] {
+                let folder = tiers.join(format!("{}/A/S{stream}", copy.tier));
+                let from = folder.join(status["id"].as_str().unwrap_or_default());
+                copy_objects(&from, &folder.join(&copy.id), copy.lacks_piece);
+                return Ok(answer);
+            }
+            std::thread::sleep(PULL_TIMEOUT / 3);
+        }
+        Ok(None)
     }
 
     fn snapshot(&mut self, stream: &str) -> io::Result<Option<Backup>> {

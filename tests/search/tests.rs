@@ -7,18 +7,20 @@ use natterjack_jsapi::ApiCall;
 use serde_json::Value;
 
 use crate::generate;
+use crate::generate::fields::{METADATA, TIER_METADATA};
 use crate::generate::schema::{Field, REQUESTS, SCHEMA, SOURCES, literal};
 use crate::step::{Action, Message, Step, abridge};
 
 const SUBJECTS: &str = include_str!("../../crates/jsapi/src/api/subjects.rs");
 const SYSTEM_API: &str = include_str!("../../crates/jetstream-server/src/api/cluster/system.rs");
 /// The files that declare the names of headers and of metadata keys.
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 8] = [
     include_str!("../../crates/jsapi/src/headers.rs"),
     include_str!("../../crates/jsapi/src/extensions/mod.rs"),
     include_str!("../../crates/jsapi/src/extensions/dead_letter.rs"),
     include_str!("../../crates/jsapi/src/extensions/incoming.rs"),
     include_str!("../../crates/jsapi/src/extensions/publish_limits.rs"),
+    include_str!("../../crates/jsapi/src/extensions/tier.rs"),
     include_str!("../../crates/jetstream/src/source/external.rs"),
     include_str!("../../crates/broker/src/router/trace/request.rs"),
 ];
@@ -108,9 +110,16 @@ fn every_field_is_generated() {
         .lines()
         .filter_map(|line| line.strip_prefix("    pub struct ")?.split(':').next());
     // Templates and restores embed the first of these, and so have its fields. `StoredConsumer` is no request.
-    let roots = ["StreamConfig", "CreateRequest", "NakOptions"]
-        .into_iter()
-        .chain(declared);
+    let roots = [
+        "StreamConfig",
+        "CreateRequest",
+        "NakOptions",
+        "TierRequest",
+        "ListRequest",
+        "RestoreRequest",
+    ]
+    .into_iter()
+    .chain(declared);
     let mut missing = Vec::new();
     for root in roots.filter(|root| *root != "StoredConsumer") {
         let leaves = SCHEMA.leaves(root);
@@ -152,7 +161,10 @@ fn every_header_and_setting_is_generated() {
             .is_some_and(|name| !name.is_empty())
     });
     assert_covered(keys, 3, |key| {
-        generate::fields::METADATA.iter().any(|(known, _)| *known == key)
+        METADATA
+            .iter()
+            .chain(TIER_METADATA)
+            .any(|(known, _)| *known == key)
     });
 }
 

@@ -36,6 +36,9 @@ const CALLS: &[Call] = &[
     call("STREAM.DELETE.{S}", "", "", 1),
     call("STREAM.PURGE.{S}", "Purge", "{}", 8),
     call("STREAM.FILL.{S}", "Fill", r#"{"after":4,"last_seq":9}"#, 1),
+    call("STREAM.TIER.{S}", "TierRequest", "{}", 2),
+    call("TIER.LIST", "ListRequest", r#"{"tier":"cold"}"#, 2),
+    call("TIER.RESTORE", "RestoreRequest", r#"{"tier":"cold"}"#, 2),
     call("STREAM.MSG.GET.{S}", "MsgGet", r#"{"seq":2}"#, 5),
     call("STREAM.MSG.DELETE.{S}", "MsgDelete", r#"{"seq":2}"#, 4),
     call("STREAM.SNAPSHOT.{S}", "Snapshot", r#"{"deliver_subject":"out.snapshot"}"#, 3),
@@ -73,6 +76,9 @@ const SYSTEM_CALLS: &[Call] = &[
     call("ACCOUNT.STREAM.MOVE.A.{S}", "Move", r#"{"server":"n1"}"#, 4),
     call("ACCOUNT.STREAM.CANCEL_MOVE.A.{S}", "", "", 2),
     call("ACCOUNT.PURGE.A", "", "", 1),
+    call("STREAM.TIER.{S}", "TierRequest", "{}", 1),
+    call("TIER.LIST", "ListRequest", r#"{"tier":"cold"}"#, 2),
+    call("TIER.RESTORE", "RestoreRequest", r#"{"tier":"cold"}"#, 2),
 ];
 
 impl Generator {

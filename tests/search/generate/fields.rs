@@ -12,6 +12,9 @@ pub(crate) fn ordinary_texts(field: &Field) -> Option<&'static [&'static str]> {
     Some(match (field.owner, field.name) {
         ("StreamConfig", "name") | (_, "stream_name") => &["{S}"],
         ("StreamSource", "name") => &["{O}"],
+        ("RestoreRequest", "stream") => &["{S}", "{O}"],
+        ("RestoreRequest", "account") => &["A", "B", "SYS"],
+        (_, "tier") => &["cold", "encrypted", "drill"],
         ("Template", "name") => &["T"],
         ("Location", "stream") => &["S5", "{S}"],
         ("ConsumerPosition", "consumer") => &["{c}"],
@@ -42,7 +45,15 @@ pub(crate) fn ordinary_texts(field: &Field) -> Option<&'static [&'static str]> {
     })
 }
 
-/// Metadata keys that a server reads, with ordinary values.
+/// The metadata keys of tiered storage, with ordinary values.
+pub(crate) const TIER_METADATA: &[(&str, &[&str])] = &[
+    ("natterjack.tier", &["cold", "encrypted", "drill", "none", "none"]),
+    ("natterjack.local_age", &["1ms", "7d", "none"]),
+    ("natterjack.local_bytes", &["1", "1.5KB", "none"]),
+    ("natterjack.restoring", &["0123456789abcdef@cold"]),
+];
+
+/// The other metadata keys that a server reads, with ordinary values.
 pub(crate) const METADATA: &[(&str, &[&str])] = &[
     ("natterjack.order_by", &["subject", "tokens:2", "header:Key"]),
     ("natterjack.dead_letter", &["s5.dead.0", "out.dead"]),
@@ -194,7 +205,8 @@ impl Values {
             ("String", true) if field.name == "dest" && self.chance(50) => json!(self.odd_destination()),
             ("String", _) => json!(self.text(ordinary_texts(field)?, is_odd)),
             ("BTreeMap<String, String>", _) => {
-                let (key, texts) = self.pick(METADATA);
+                let keys = self.pick(&[METADATA, METADATA, TIER_METADATA]);
+                let (key, texts) = self.pick(keys);
                 let has_odd_key = is_odd && self.chance(15);
                 json!({self.text(&[key], has_odd_key): self.text(texts, is_odd)})
             }

@@ -4,6 +4,7 @@ mod calls;
 pub(crate) mod fields;
 pub(crate) mod messages;
 pub(crate) mod schema;
+mod tiers;
 pub(crate) mod values;
 
 use natterjack_tests::Noise;
@@ -75,7 +76,9 @@ impl Generator {
             31..=32 => self.forged_origin(),
             33 => self.incoming_stream(),
             34 => self.monitoring_request(),
-            35..=54 => self.listed_call(),
+            35 => self.tiered_stream(),
+            36 => self.update_tier(),
+            37..=54 => self.listed_call(),
             55..=56 => self.system_call(),
             57..=74 => self.publish(),
             75..=77 => self.atomic_batch(),
@@ -133,6 +136,7 @@ impl Generator {
             _ => json!({"compression": "s2", "max_msgs": 10, "discard": values.pick(&["old", "new"])}),
         };
         merge(&mut config, &features);
+        self.vary_tier(&mut config);
         config
     }
 

@@ -6,13 +6,14 @@ use std::sync::LazyLock;
 /// The file that declares the request bodies other than configurations.
 pub(crate) const REQUESTS: &str = include_str!("../../../crates/jsapi/src/api/request.rs");
 /// The files that declare requests and their parts.
-pub(crate) const SOURCES: [&str; 6] = [
+pub(crate) const SOURCES: [&str; 7] = [
     REQUESTS,
     include_str!("../../../crates/jsapi/src/stream.rs"),
     include_str!("../../../crates/jsapi/src/consumer.rs"),
     include_str!("../../../crates/jsapi/src/ack.rs"),
     include_str!("../../../crates/jsapi/src/extensions/redrive.rs"),
     include_str!("../../../crates/jsapi/src/extensions/incoming.rs"),
+    include_str!("../../../crates/jsapi/src/extensions/tier.rs"),
 ];
 
 pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::parse);

@@ -13,6 +13,7 @@ mod seeds;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tier;
 
 use std::io::Write as _;
 
@@ -50,6 +51,8 @@ const TARGETS: &[Target] = &[
     Target::new("backup", files::backup, files::backup_seeds).allowing(96 * MIB),
     Target::new("legacy-backup", files::legacy_backup, files::legacy_backup_seeds).allowing(800 * MIB),
     Target::new("nats-store", files::store, files::store_seeds).allowing(800 * MIB),
+    // A listing may stand for 256 MiB of stubs.
+    Target::new("tier", tier::objects, tier::seeds).allowing(800 * MIB),
     Target::new("certificate", certificate::chain, certificate::seeds),
 ];
 

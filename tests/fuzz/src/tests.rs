@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 
 use crate::seeds::{self, Seeds};
-use crate::{MEMORY_BYTES_MAX, TARGETS, Target, certificate, files};
+use crate::{MEMORY_BYTES_MAX, TARGETS, Target, certificate, files, tier};
 
 #[test]
 fn every_target_passes_its_seeds_and_earlier_findings() {
@@ -56,6 +56,12 @@ fn the_binary_state_of_a_consumer_is_reached() {
     let seed = files::exact_state_seed();
     assert!(files::exact_state(&seed));
     assert!(!files::exact_state(&seed[..seed.len() - 1]));
+}
+
+#[test]
+fn a_tier_object_gets_past_the_checksums() {
+    assert_eq!(tier::piece(&tier::block_seed(), &tier::ONE_BLOCK).len(), 3);
+    assert!(tier::is_content(&minlz::s2::encode(b"")));
 }
 
 #[test]

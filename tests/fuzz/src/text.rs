@@ -6,7 +6,7 @@ use natterjack_jetstream::filestore::{ConsumerMeta, StreamMeta};
 use natterjack_jetstream::{Environment, consumer, stream};
 use natterjack_jsapi::ack::{self, AckKind, AckSubject};
 use natterjack_jsapi::consumer::{ConsumerInfo, CreateRequest};
-use natterjack_jsapi::extensions::{ConsumerSettings, dead_letter, publish_limits};
+use natterjack_jsapi::extensions::{ConsumerSettings, dead_letter, publish_limits, tier};
 use natterjack_jsapi::json::{self, GoFields};
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamRequest};
 use natterjack_jsapi::{ApiCall, GoTime, Nanos, request};
@@ -57,6 +57,7 @@ pub(crate) fn json(input: &[u8]) {
         request::Rescue
     );
     decode_each!(request::Move, request::StepDown, request::Pull, request::Template);
+    decode_each!(tier::TierRequest, tier::ListRequest, tier::RestoreRequest);
     decode_each!(StreamInfo, ConsumerInfo, StreamMeta, ConsumerMeta);
     if let Some(request) = decode::<StreamRequest>(input) {
         let context = stream::Context {

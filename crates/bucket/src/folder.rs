@@ -79,7 +79,7 @@ impl Folder {
         }
         let root = self.root.display();
         Err(BucketError::Refused(format!(
-            "the folder {root} is missing or empty"
+            "the folder {root} is missing or empty, as if its disk were not mounted. To use it as it is, put any file into it"
         )))
     }
 

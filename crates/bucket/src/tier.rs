@@ -179,12 +179,12 @@ impl Tier {
     /// Checks that the bucket exists, accepts the credentials and honours conditional writes. Success is remembered
     /// until the settings change. A read-only tier is only listed.
     ///
-    /// This creates the folder of a `file://` tier. Do not call it for a stream that has objects already: if the disk is
-    /// not mounted, they would seem deleted rather than unavailable.
+    /// Creates the folder of a `file://` tier, unless it `has_objects`. If its disk is not mounted, those would seem
+    /// deleted rather than unavailable.
     ///
     /// # Errors
     /// `Refused` with the cause if a setting is wrong or the bucket is unfit, and otherwise `Unavailable`.
-    pub async fn check(&self) -> Result<(), BucketError> {
+    pub async fn check(&self, has_objects: bool) -> Result<(), BucketError> {
         let (connection, asked) = (self.connection(), Instant::now());
         let check = async move {
             let mut probed = connection.probed.lock().await;
@@ -195,7 +195,7 @@ impl Tier {
             {
                 return result.clone();
             }
-            let result = connection.probe().await;
+            let result = connection.probe(has_objects).await;
             *probed = Some((Instant::now(), result.clone()));
             result
         };
@@ -333,9 +333,9 @@ impl Connection {
         Ok(listing)
     }
 
-    async fn probe(&self) -> Result<(), BucketError> {
+    async fn probe(&self, has_objects: bool) -> Result<(), BucketError> {
         if let Backend::Folder(folder) = &self.backend {
-            folder.open(!self.options.read_only).await?;
+            folder.open(!self.options.read_only && !has_objects).await?;
         }
         let key = format!("probe.{}", crate::random_name());
         // Listing comes first, because some services create a missing bucket for a write.

@@ -10,7 +10,6 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::system;
-use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_config::Options;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_peers::Peers;
@@ -89,8 +88,8 @@ impl Host {
         self.broker.config.load().consumer_policies.is_some()
     }
 
-    /// Whether every member of the cluster is known to have [`LEVEL_WORKERS`].
-    pub(crate) fn all_record_workers(&self) -> bool {
+    /// Whether every member of the cluster is known to have protocol `level`.
+    pub(crate) fn all_have_level(&self, level: u32) -> bool {
         let Some(peers) = self.peers().map(|peers| peers.all()) else {
             return true;
         };
@@ -100,12 +99,8 @@ impl Host {
         else {
             return false;
         };
-        let is_upgraded = |id| {
-            peers
-                .iter()
-                .any(|peer| peer.id == id && peer.level >= LEVEL_WORKERS)
-        };
-        members.into_iter().all(is_upgraded) && self.server_before(LEVEL_WORKERS).is_none()
+        let is_upgraded = |id| peers.iter().any(|peer| peer.id == id && peer.level >= level);
+        members.into_iter().all(is_upgraded) && self.server_before(level).is_none()
     }
 
     /// Refuses a request that needs protocol `level` while a member of the cluster runs an earlier version.

@@ -122,6 +122,8 @@ pub struct Stream {
     pub(crate) has_moving_consumers: AtomicBool,
     /// Number of consumers whose waiting pulls are being offered to a successor.
     pub(crate) pull_offers: AtomicUsize,
+    /// Set once the stream needs a tier.
+    pub(crate) tier: OnceLock<Arc<crate::tier::TierLink>>,
 }
 
 impl Stream {
@@ -169,6 +171,7 @@ impl Stream {
             is_draining: AtomicBool::new(false),
             has_moving_consumers: AtomicBool::new(false),
             pull_offers: AtomicUsize::new(0),
+            tier: OnceLock::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 mod logging;
 mod migrate;
 mod monitoring;
+mod offloading;
 mod process;
 mod reload;
 mod storage;

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use natterjack_store::{ColdSource, Message, Seq};
-use natterjack_tier::{BucketError, Manifest, Piece};
+use natterjack_tier::{Manifest, Piece};
 use parking_lot::Mutex;
 
 pub(crate) use self::cache::Cache;
@@ -97,7 +97,8 @@ impl ColdReader {
     ///
     /// # Errors
     /// The table cannot be fetched, is corrupt, or the key does not fit. A full disk is no error.
-    pub async fn prepare(&self, piece: &Piece) -> Result<(), BucketError> {
+    #[cfg(test)]
+    pub(crate) async fn prepare(&self, piece: &Piece) -> Result<(), natterjack_tier::BucketError> {
         let (stream, piece) = (Arc::clone(&self.0), *piece);
         let load = async move { stream.load_table(piece).await.map(drop) };
         self.0.tier.cache.worker.run(load).await

@@ -31,7 +31,7 @@ fn message(seq: u64, len: usize) -> Message {
 impl Stream {
     /// `pieces` are the number and size of the messages of each piece.
     pub(super) async fn new(server: &Server, pieces: &[(u64, usize)]) -> Self {
-        server.tier.check().await.unwrap();
+        server.tier.check(false).await.unwrap();
         let mut manifest = Manifest {
             folder: format!("A/S/{}", crate::random_name()),
             ..Manifest::default()

@@ -14,7 +14,7 @@ async fn a_folder_is_a_bucket() {
 async fn an_unmounted_disk_is_unavailable() {
     let server = Server::with_folder();
     let (tier, root) = (&server.tier, server.dir.path().join("bucket"));
-    tier.check().await.unwrap();
+    tier.check(false).await.unwrap();
     fs::remove_dir_all(&root).unwrap();
     for has_mount_point in [false, true] {
         if has_mount_point {
@@ -32,7 +32,7 @@ async fn an_unmounted_disk_is_unavailable() {
 #[tokio::test]
 async fn writers_of_several_servers_lose_no_update() {
     let first = Server::with_folder();
-    first.tier.check().await.unwrap();
+    first.tier.check(false).await.unwrap();
     let leftover = first.dir.path().join("bucket/~tmp/crashed");
     fs::write(&leftover, "x").unwrap();
     first
@@ -67,16 +67,16 @@ async fn a_tier_follows_reloads() {
     let server = Server::with_folder();
     let tier = Arc::clone(&server.tier);
     server.reload(|options| options.read_only = true);
-    assert_refused(tier.check().await, "missing or empty");
+    assert_refused(tier.check(false).await, "missing or empty");
     server.reload(|options| options.read_only = false);
-    tier.check().await.unwrap();
+    tier.check(false).await.unwrap();
     let probed = tier.requests();
     server.reload(|_| {});
-    tier.check().await.unwrap();
+    tier.check(false).await.unwrap();
     assert_eq!(tier.requests(), probed);
 
     server.reload(|options| options.read_only = true);
-    tier.check().await.unwrap();
+    tier.check(false).await.unwrap();
     assert_refused(tier.put("a", "x".into(), Condition::Always).await, "read-only");
     assert_refused(tier.delete("a").await, "read-only");
     assert_eq!(tier.requests().puts, probed.puts);

@@ -64,7 +64,7 @@ fn assert_unavailable<T: std::fmt::Debug>(result: Result<T, BucketError>) {
 
 /// What every kind of bucket must do.
 async fn check_contract(tier: &Tier) {
-    tier.check().await.unwrap();
+    tier.check(false).await.unwrap();
     assert_eq!(tier.list("").await, Ok(Listing::default()));
     let key = "$G/a=2F.-_/head";
     let put = async |content: &'static str, condition| tier.put(key, content.into(), condition).await;

@@ -124,7 +124,10 @@ async fn a_bucket_that_ignores_a_condition_is_refused() {
                 _ => (200, "2".into()),
             }
         }));
-        assert_refused(server.tier.check().await, "does not honour conditional writes");
+        assert_refused(
+            server.tier.check(false).await,
+            "does not honour conditional writes",
+        );
         assert!(methods.lock().ends_with('D'), "the probe is deleted");
     }
 }
@@ -185,14 +188,14 @@ async fn a_certificate_must_be_trusted() {
     let tls = tls.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
     let port = mock(Some(Arc::new(tls)), |_| (200, EMPTY_LISTING.into()));
     let server = s3_server(format!("https://127.0.0.1:{port}"));
-    assert_refused(server.tier.check().await, "is not trusted");
+    assert_refused(server.tier.check(false).await, "is not trusted");
     let path = server.dir.path().join("ca.pem");
     server.reload(|options| (options.ca_file, options.read_only) = (path.to_str().map(Into::into), true));
-    assert_refused(server.tier.check().await, "ca.pem");
+    assert_refused(server.tier.check(false).await, "ca.pem");
     std::fs::write(&path, generate().cert.pem()).unwrap();
-    assert_refused(server.tier.check().await, "is not trusted");
+    assert_refused(server.tier.check(false).await, "is not trusted");
     std::fs::write(&path, own.cert.pem()).unwrap();
-    server.tier.check().await.unwrap();
+    server.tier.check(false).await.unwrap();
 }
 
 #[tokio::test]
@@ -220,10 +223,10 @@ async fn seaweedfs_is_a_bucket() {
     assert!(traffic.total() < 40, "{traffic:?}");
 
     server.reload(|options| options.url = TierUrl::parse("s3://missing").unwrap());
-    assert_refused(server.tier.check().await, "does not exist");
+    assert_refused(server.tier.check(false).await, "does not exist");
     assert_refused(server.tier.get("a", None).await, "does not exist");
     server.reload(|options| options.url = TierUrl::parse("s3://archive").unwrap());
     assert_eq!(server.tier.list("").await.unwrap().folders, ["a"]);
     server.reload(|options| options.secret_access_key = Some(Secret::new("wrong".into())));
-    assert_refused(server.tier.check().await, "credentials");
+    assert_refused(server.tier.check(false).await, "credentials");
 }

@@ -22,6 +22,7 @@ pub(crate) mod proposals;
 pub(crate) mod pulls;
 pub(crate) mod reads;
 mod replication;
+pub(crate) mod tiering;
 mod upkeep;
 
 use std::collections::VecDeque;
@@ -57,6 +58,7 @@ use self::proposals::Proposals;
 use self::pulls::Pulls;
 use self::reads::{Consistency, Read, Reads};
 pub(crate) use self::replication::Replication;
+use self::tiering::Tiering;
 use self::upkeep::{Upkeep, register_store_waker};
 use super::Stream;
 use super::dead_letters::DeadLetterInbox;
@@ -94,6 +96,7 @@ pub(crate) struct StreamTask {
     pub(crate) consumer_groups: ConsumerGroups,
     pub(super) pulls: Pulls,
     pub(super) upkeep: Upkeep,
+    pub(crate) tiering: Tiering,
     overflow: Overflow,
     /// When to check next whether all servers read what consumers record, monotonic; `None` once they do.
     version_check_at: Option<u64>,
@@ -135,6 +138,7 @@ impl StreamTask {
             routing: ConsumerRouting::default(),
             pulls: Pulls::default(),
             upkeep: Upkeep::default(),
+            tiering: Tiering::default(),
             overflow: Overflow::default(),
             version_check_at: Some(0),
             fast_batches: Vec::new(),
@@ -144,6 +148,7 @@ impl StreamTask {
             task.cx.publish_state();
             task.routing.rebuild(&mut task.cx, &task.pulls);
             register_store_waker(&mut task.cx);
+            task.tiering.on_settings(&mut task.cx);
         });
         if let Err(cause) = started {
             stream.fail_with(cause);
@@ -241,7 +246,11 @@ impl StreamTask {
         let now = time::now();
         let mut published = 0;
         if self.version_check_at.is_some_and(|at| at <= now.mono_ns) {
-            let has_older = !self.cx.outbox.host.all_record_workers();
+            let has_older = !self
+                .cx
+                .outbox
+                .host
+                .all_have_level(natterjack_cluster::LEVEL_WORKERS);
             self.cx.group.set_older_servers(has_older);
             self.version_check_at = has_older.then(|| now.mono_ns.saturating_add(VERSION_CHECK_INTERVAL_NS));
         }
@@ -309,6 +318,7 @@ impl StreamTask {
             let is_verified = self.cx.group.store().is_verified();
             self.cx.stream.is_verified.store(is_verified, Ordering::Relaxed);
         }
+        self.tiering.end_round(&mut self.cx);
         has_more || is_overloaded
     }
 

@@ -27,6 +27,7 @@ use super::task::consumer_creation::Creation;
 use super::task::consumer_groups::GroupRequest;
 use super::task::pulls::PullEvent;
 use super::task::reads::{Consistency, Read};
+use super::task::tiering::TierRequest;
 use crate::api::ApiEvent;
 
 /// Returns the result of a request to its sender. If it is dropped instead, the sender gets `None`.
@@ -58,6 +59,7 @@ pub(crate) enum TaskRequest {
     Read(Read, Consistency),
     Replica(ReplicaRequest),
     Sourcing(SourcingRequest),
+    Tier(TierRequest),
     Traced(TracedMessage),
     Unmatched(UnmatchedRequest),
 }
@@ -85,6 +87,7 @@ from_jobs!(
     Query(Query),
     Replica(ReplicaRequest),
     Sourcing(SourcingRequest),
+    Tier(TierRequest),
     Traced(TracedMessage),
     Unmatched(UnmatchedRequest),
 );
@@ -106,6 +109,7 @@ impl TaskRequest {
             Self::Read(read, consistency) => task.read(read, consistency),
             Self::Replica(request) => request.handle(task),
             Self::Sourcing(request) => request.handle(&mut task.cx),
+            Self::Tier(request) => request.handle(task),
             Self::Traced(message) => message.publish(&mut task.cx),
             Self::Unmatched(request) => request.answer(&mut task.cx),
         }

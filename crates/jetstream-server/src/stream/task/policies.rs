@@ -69,6 +69,7 @@ impl StreamTask {
     pub(super) fn run_policies(&mut self, now: Now) {
         if self.policies.due_at <= now.mono_ns {
             self.policies.due_at = u64::MAX;
+            self.tiering.on_settings(&mut self.cx);
             Creation::Policy.enqueue(self);
         }
     }

@@ -182,6 +182,7 @@ impl StreamTask {
     /// Wakes all readers that wait for offloaded messages.
     pub(crate) fn on_cold_fetched(&mut self) {
         self.cx.group.on_fetched(time::now());
+        self.tiering.on_fetched();
         self.reads.parked.wake();
         self.cx.stream.new_messages.notify_waiters();
     }

@@ -1,0 +1,230 @@
+//! Starts a replica's [tier task](crate::tier) when it needs one, tells it about changes, and runs its steps.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use natterjack_bucket::{ColdReader, Tier};
+use natterjack_jetstream::{Outcome, TierSignal};
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus};
+use natterjack_net::panics::catch_async;
+use natterjack_tier::{Entry, Manifest, Now, Shared};
+use tokio::task::JoinHandle;
+
+use super::{Log, StreamContext, StreamTask};
+use crate::stream::requests::Reply;
+use crate::tier::host::{self, TierHost};
+use crate::tier::{self, TierLink};
+
+type Step = Box<dyn FnOnce(&mut dyn natterjack_tier::Stream, Now) + Send>;
+
+/// A request of the tier task, or about it.
+pub(crate) enum TierRequest {
+    /// Runs a step on the state machine, unless the replica is stopped or installs a snapshot.
+    Step(Step),
+    /// Proposes an entry, and replies whether it was applied.
+    Commit(Box<Entry>, Reply<bool>),
+    Status(Reply<TierStatus>),
+}
+
+impl TierRequest {
+    pub(crate) fn handle(self, task: &mut StreamTask) {
+        let cx = &mut task.cx;
+        let is_suspended = matches!(&cx.log, Log::Member(replication) if replication.driver.is_suspended());
+        match self {
+            Self::Status(reply) => reply.send(status(cx)),
+            _ if cx.is_disabled || is_suspended => {}
+            Self::Step(step) => {
+                step(&mut cx.group, host::now());
+                task.upkeep.schedule_soon();
+            }
+            Self::Commit(..) if cx.is_follower => {}
+            Self::Commit(entry, reply) => {
+                let ticket = task
+                    .proposals
+                    .ticket(|_, outcome| reply.send(outcome == Outcome::Done));
+                cx.group.propose_tier(&entry, ticket);
+            }
+        }
+    }
+}
+
+/// The tier that the stream's metadata or a policy names.
+fn wanted_tier(cx: &StreamContext) -> Option<String> {
+    let (jetstream, account) = (cx.outbox.host.jetstream()?, &cx.stream.account);
+    let policies = tier::policies(&jetstream, account);
+    TierSettings::effective(
+        cx.group.stream().config(),
+        account,
+        &policies,
+        &TierSettings::default(),
+    )
+    .tier
+}
+
+fn lookup(cx: &StreamContext, name: &str) -> Option<Arc<Tier>> {
+    tier::lookup(&*cx.outbox.host.jetstream()?, &cx.stream.account, name).ok()
+}
+
+fn status(cx: &mut StreamContext) -> TierStatus {
+    let (link, unused) = (cx.stream.tier.get(), Shared::default());
+    let read_error = link.and_then(|link| link.reader()?.problem());
+    let mut status = link
+        .map_or(&unused, |link| &link.shared)
+        .status(&mut cx.group, read_error, host::now());
+    if status.tier.is_empty() {
+        status.tier = wanted_tier(cx).unwrap_or_default();
+    }
+    if let Some(options) = lookup(cx, &status.tier).map(|tier| tier.options()) {
+        status.upload_interval = Nanos(i64::try_from(options.upload_interval.as_nanos()).unwrap_or(i64::MAX));
+        // A drill is not meant to write.
+        if options.read_only && status.state == FENCED {
+            (status.state, status.error) = (OK.to_owned(), String::new());
+        }
+    }
+    status
+}
+
+/// The stream's end of a tier task.
+struct Running {
+    link: Arc<TierLink>,
+    task: JoinHandle<()>,
+    signal: TierSignal,
+    manifest: Option<Arc<Manifest>>,
+    /// The tier of the link's reader.
+    tier: Option<Arc<Tier>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+        *self.link.reader.lock() = None;
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Tiering(Option<Box<Running>>);
+
+impl Tiering {
+    /// Handles a change of the stream's configuration or role, or of the server's settings.
+    pub(super) fn on_settings(&mut self, cx: &mut StreamContext) {
+        let is_restore = || cx.group.stream().config().metadata.contains_key(RESTORING);
+        if self.0.is_none() && (cx.group.manifest().is_some() || is_restore() || wanted_tier(cx).is_some()) {
+            self.start(cx);
+        }
+        if let Some(running) = &mut self.0 {
+            running.follow_manifest(cx);
+        }
+    }
+
+    fn start(&mut self, cx: &StreamContext) {
+        // The offline tools leave the bucket alone.
+        let Some(jetstream) = cx
+            .outbox
+            .host
+            .jetstream()
+            .filter(|_| cx.outbox.host.serves_clients())
+        else {
+            return;
+        };
+        let (link, stream) = (
+            Arc::clone(cx.stream.tier.get_or_init(Arc::default)),
+            Arc::clone(&cx.stream),
+        );
+        let host = TierHost::new(&jetstream, &stream, &link);
+        let task = tokio::spawn(async move {
+            if let Err(cause) = catch_async(host.run()).await {
+                stream.fail_with(cause);
+            }
+        });
+        self.0 = Some(Box::new(Running {
+            link,
+            task,
+            signal: TierSignal::default(),
+            manifest: None,
+            tier: None,
+        }));
+    }
+
+    /// Publishes what a round has changed.
+    pub(super) fn end_round(&mut self, cx: &mut StreamContext) {
+        let Some(running) = &mut self.0 else {
+            if cx.group.manifest().is_some() {
+                self.on_settings(cx);
+            }
+            return;
+        };
+        if running.manifest.as_ref().map(Arc::as_ptr) != cx.group.manifest().map(Arc::as_ptr) {
+            running.follow_manifest(cx);
+        }
+        let signal = cx.group.tier_signal();
+        if std::mem::replace(&mut running.signal, signal) != signal {
+            running.link.changes.send_replace(());
+        }
+        cx.group.update_usage();
+        let store = cx.group.store();
+        let offloaded = store.state().bytes.saturating_sub(store.local_bytes());
+        running.link.offloaded_bytes.store(offloaded, Ordering::Relaxed);
+    }
+
+    /// Lets the leader look at the pieces that a fetch has not found.
+    pub(crate) fn on_fetched(&self) {
+        let has_problem = |running: &&Running| {
+            running
+                .link
+                .reader()
+                .is_some_and(|reader| reader.problem().is_some())
+        };
+        if let Some(running) = self.0.as_deref().filter(has_problem) {
+            running.link.changes.send_replace(());
+        }
+    }
+
+    /// Ends the tier task, and removes the stream's cached data if it is gone from this server.
+    pub(crate) fn end(&mut self, is_gone: bool) {
+        let reader = self.0.take().and_then(|running| running.link.reader());
+        reader.filter(|_| is_gone).inspect(|reader| reader.clear());
+    }
+}
+
+impl Running {
+    fn follow_manifest(&mut self, cx: &mut StreamContext) {
+        let manifest = cx.group.manifest().cloned();
+        let (before, now) = (self.manifest.as_deref(), manifest.as_deref());
+        if let Some(manifest) =
+            now.filter(|now| !now.fenced.is_empty() && before.is_none_or(|before| before.fenced.is_empty()))
+        {
+            tracing::warn!(
+                "Stream '{} > {}' is not saved to its tier: {}",
+                cx.stream.account,
+                cx.stream.name,
+                manifest.fenced
+            );
+        }
+        let is_same_folder = before.map(|before| &before.folder) == now.map(|now| &now.folder);
+        let tier = now.and_then(|manifest| lookup(cx, &manifest.tier));
+        let is_leaving = now.is_some_and(|manifest| manifest.settings().tier.is_none());
+        cx.group
+            .set_read_only(!is_leaving && tier.as_ref().is_some_and(|tier| tier.options().read_only));
+        if !is_same_folder || self.tier.as_ref().map(Arc::as_ptr) != tier.as_ref().map(Arc::as_ptr) {
+            let stream = Arc::downgrade(&cx.stream);
+            let wake = Box::new(move || drop(stream.upgrade().inspect(|stream| stream.on_cold_fetched())));
+            let reader = tier
+                .clone()
+                .map(|tier| ColdReader::new(tier, &cx.stream.account, wake));
+            cx.group
+                .store()
+                .set_cold_source(reader.clone().map(|reader| reader as _));
+            let old = std::mem::replace(&mut *self.link.reader.lock(), reader);
+            old.filter(|_| !is_same_folder).inspect(|reader| reader.clear());
+            self.tier = tier;
+            cx.stream.on_cold_fetched();
+        }
+        if let Some((reader, manifest)) = self.link.reader().zip(manifest.clone()) {
+            reader.set_manifest(manifest);
+        }
+        self.link.manifest.lock().clone_from(&manifest);
+        self.manifest = manifest;
+        self.link.changes.send_replace(());
+    }
+}

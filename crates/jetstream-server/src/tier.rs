@@ -1,0 +1,142 @@
+//! Tiered storage in the server. Each replica of a stream with a tier has a task that runs the rules of `natterjack-tier`
+//! against a bucket of `natterjack-bucket`.
+
+pub(crate) mod admission;
+pub(crate) mod deletion;
+pub(crate) mod host;
+pub(crate) mod listing;
+pub(crate) mod peers;
+pub(crate) mod restore;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use natterjack_bucket::{ColdReader, Tier};
+use natterjack_jsapi::extensions::tier::{StreamPolicy, TierStatus};
+use natterjack_tier::{Manifest, Shared};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::JetStream;
+use crate::stream::Stream;
+use crate::stream::task::tiering::TierRequest;
+
+/// Pieces that one queue has in memory at a time, each of up to 24 MiB.
+const TURNS: usize = 4;
+/// How long a request to drop lost messages waits for the result.
+const DROP_TIMEOUT: Duration = Duration::from_secs(4);
+const DROP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Looks up a tier for a stream of `account`.
+///
+/// # Errors
+/// The tier is unknown, or is for other accounts.
+pub(crate) fn lookup(jetstream: &JetStream, account: &str, name: &str) -> Result<Arc<Tier>, String> {
+    let is_allowed = |tier: &Arc<Tier>| tier.options().admits(account);
+    // Another account's tier is not revealed.
+    let tier = jetstream.tiers.get(name).filter(is_allowed);
+    tier.ok_or_else(|| format!("unknown tier {name:?}: the server has none of this name for the account"))
+}
+
+/// The policies, without those whose tier `account` may not use.
+pub(crate) fn policies(jetstream: &JetStream, account: &str) -> Vec<StreamPolicy> {
+    let mut policies = jetstream.host.broker.config.load().stream_policies.clone();
+    policies.retain(|policy| {
+        policy
+            .settings
+            .tier
+            .as_ref()
+            .is_none_or(|name| lookup(jetstream, account, name).is_ok())
+    });
+    policies
+}
+
+fn is_saved_to(stream: &Stream, tier: &str) -> bool {
+    stream
+        .manifest()
+        .is_some_and(|manifest| manifest.tier == tier && manifest.saved.time_ns != 0)
+}
+
+/// Whether a stream on this server was saved to `tier`.
+fn has_objects(jetstream: &JetStream, tier: &str) -> bool {
+    let has_one = |account: Arc<crate::JsAccount>| {
+        account
+            .streams
+            .read()
+            .values()
+            .any(|stream| is_saved_to(stream, tier))
+    };
+    jetstream.accounts().into_iter().any(has_one)
+}
+
+/// Bounds the memory of the pieces that are being uploaded or downloaded.
+#[derive(Debug, Default)]
+pub(crate) struct Turns(Mutex<BTreeMap<Option<String>, Arc<Semaphore>>>);
+
+impl Turns {
+    async fn take(&self, tier: Option<&str>) -> Option<OwnedSemaphorePermit> {
+        let new = || Arc::new(Semaphore::new(TURNS));
+        let queue = Arc::clone(self.0.lock().entry(tier.map(str::to_owned)).or_insert_with(new));
+        queue.acquire_owned().await.ok()
+    }
+}
+
+/// What a stream's task shares with its tier task and with the API. It exists once the stream has needed a tier.
+#[derive(Debug, Default)]
+pub(crate) struct TierLink {
+    pub(crate) shared: Shared,
+    /// Wakes the tier task.
+    pub(crate) changes: watch::Sender<()>,
+    /// As of the end of the stream's last round.
+    pub(crate) manifest: Mutex<Option<Arc<Manifest>>>,
+    pub(crate) reader: Mutex<Option<Arc<ColdReader>>>,
+    /// Bytes of the stream's messages that are not on this disk.
+    pub(crate) offloaded_bytes: AtomicU64,
+}
+
+impl TierLink {
+    pub(crate) fn reader(&self) -> Option<Arc<ColdReader>> {
+        self.reader.lock().clone()
+    }
+}
+
+impl Stream {
+    /// Whether the stream has a tier, or is about to get one.
+    pub fn is_tiered(&self) -> bool {
+        self.tier.get().is_some()
+    }
+
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        self.tier.get()?.manifest.lock().clone()
+    }
+
+    /// Whether the stream is leaving its tier, and this replica has all messages.
+    pub(crate) fn is_tier_local(&self) -> bool {
+        self.tier.get().is_some_and(|link| link.shared.is_local())
+    }
+
+    /// Size of the messages on this server, which is what its limits count.
+    pub fn local_bytes(&self) -> u64 {
+        let offloaded = self
+            .tier
+            .get()
+            .map_or(0, |link| link.offloaded_bytes.load(Ordering::Relaxed));
+        self.state.lock().bytes.saturating_sub(offloaded)
+    }
+
+    /// The state of this replica's tier, whose name is empty if there is none. With `drop_lost`, a leader first removes the
+    /// lost messages.
+    pub async fn tier_status(&self, drop_lost: bool) -> Option<TierStatus> {
+        if let Some(link) = self.tier.get().filter(|_| drop_lost) {
+            let (request, deadline) = (link.shared.drop_lost(), Instant::now() + DROP_TIMEOUT);
+            link.changes.send_replace(());
+            while !link.shared.has_dropped(request) && Instant::now() < deadline {
+                sleep(DROP_POLL_INTERVAL).await;
+            }
+        }
+        self.ask(TierRequest::Status).await
+    }
+}

@@ -1,0 +1,134 @@
+//! Objects that vanish, and keys that change.
+
+use std::path::{Path, PathBuf};
+
+use natterjack_tests::{Outcome, Server, eventually};
+use serde_json::json;
+
+use super::{Bucket, LIMIT, Stream};
+
+#[tokio::test]
+async fn a_missing_piece_is_uploaded_again_from_the_disk() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .configure("CREATE", json!({ "natterjack.tier": "cold" }))
+        .await?;
+    stream.publish(1..=20).await?;
+    stream.until("saving", |status| status["saved_seq"] == 20).await?;
+    server.kill().await?;
+    std::fs::remove_dir_all(bucket.root().join("$G"))?;
+    server.restart().await?;
+    eventually("the upload", LIMIT, || async {
+        Ok((bucket.shows(1).unwrap_or(false) && bucket.shows(20)?).then_some(()))
+    })
+    .await?;
+    Stream::of(&server)
+        .await?
+        .until("a head", |status| {
+            status["state"] == "ok" && status["unsaved_age"] == 0
+        })
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
+async fn offloaded_messages_without_their_piece_are_reported_until_they_are_dropped() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=20).await?;
+    stream.until_offloaded(20).await?;
+    let lost = bucket.pieces()?;
+    stream.publish(21..=30).await?;
+    stream.until_offloaded(30).await?;
+    lost.iter().try_for_each(std::fs::remove_file)?;
+    assert_eq!(stream.get(1).await?["error"]["err_code"], 10008);
+    stream
+        .until("the loss", |status| {
+            status["state"] == "failing" && status["lost"] == 20
+        })
+        .await?;
+    stream.api("STREAM.TIER.S", json!({ "drop_lost": true })).await?;
+    stream.expect(21..=30).await?;
+    stream
+        .until("recovery", |status| status["state"] == "ok")
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
+async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
+    for offloads in [false, true] {
+        let bucket = Bucket::new()?;
+        let mut server = Server::with_config(&bucket.config("")).await?;
+        let stream = Stream::of(&server).await?;
+        let age = if offloads { "1ms" } else { "none" };
+        stream
+            .configure(
+                "CREATE",
+                json!({ "natterjack.tier": "cold", "natterjack.local_age": age }),
+            )
+            .await?;
+        stream.publish(1..=400).await?;
+        stream
+            .until("saving", |status| status["saved_seq"] == 400)
+            .await?;
+        if offloads {
+            stream.until_offloaded(400).await?;
+        }
+        server.terminate().await?;
+        let segments = segments(server.dir())?;
+        assert_ne!(segments.len(), 0);
+        for segment in segments {
+            let mut content = std::fs::read(&segment)?;
+            content[100..200].fill(7);
+            std::fs::write(segment, content)?;
+        }
+        server.restart().await?;
+        Stream::of(&server).await?.expect(1..=400).await?;
+        eventually("a report", LIMIT, || async {
+            Ok(server.log()?.contains("damage").then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.extend(segments(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "dat") {
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+#[tokio::test]
+async fn a_key_can_be_added_and_rotated() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=20).await?;
+    stream.until_offloaded(20).await?;
+    server.reload(&bucket.config("key: first")).await?;
+    eventually("encryption", LIMIT, || async {
+        Ok((!bucket.shows(1)? && !bucket.shows(20)?).then_some(()))
+    })
+    .await?;
+    server
+        .reload(&bucket.config("key: second, prev_key: first"))
+        .await?;
+    stream.publish(21..=21).await?;
+    stream.until_offloaded(21).await?;
+    server.reconfigure(&bucket.config("key: second"));
+    server.restart().await?;
+    Stream::of(&server).await?.expect(1..=21).await
+}

@@ -1,0 +1,138 @@
+//! Readers of offloaded messages, with and without the bucket.
+
+use async_nats::jetstream::consumer::pull;
+use natterjack_tests::{Outcome, Server, cluster, eventually, patient};
+use serde_json::{Value, json};
+
+use super::{Bucket, LIMIT, Stream, payload};
+
+#[tokio::test]
+async fn an_outage_delays_cold_readers_and_nobody_else() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=300).await?;
+    stream.until_offloaded(300).await?;
+    server.terminate().await?;
+    bucket.set_reachable(false)?;
+    server.restart().await?;
+
+    let stream = Stream::of(&server).await?;
+    let expects_last = [("Nats-Expected-Last-Msg-Id", "300")];
+    let ack = patient::publish(&stream.client, "s.1", &expects_last, payload(301).into()).await?;
+    assert_eq!(serde_json::from_slice::<Value>(&ack)?["seq"], 301);
+    let consumer = server
+        .jetstream()
+        .await?
+        .create_consumer_on_stream(pull::Config::default(), "S")
+        .await?;
+    let direct = stream.client.request("$JS.API.DIRECT.GET.S.s.0", "".into());
+    let (cold, direct, local) = tokio::join!(stream.get(7), direct, stream.get(301));
+    assert_eq!(cold?["error"]["err_code"], 10008);
+    assert_eq!(direct?.description.as_deref(), Some("Tier Unavailable"));
+    assert_eq!(local?["message"]["seq"], 301);
+    stream
+        .until("a failure", |status| {
+            status["state"] == "failing" && status["saved_seq"] == 300
+        })
+        .await?;
+
+    let (taken, back) = tokio::join!(patient::take(&consumer, 301), async {
+        bucket.set_reachable(true)
+    });
+    back?;
+    assert_eq!(natterjack_tests::sequences(&taken?)?, Vec::from_iter(1..=301));
+    stream
+        .until("recovery", |status| {
+            status["state"] == "ok" && status["saved_seq"] == 301
+        })
+        .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn mirrors_and_backups_get_offloaded_messages() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=200).await?;
+    stream.until_offloaded(200).await?;
+    stream
+        .api(
+            "STREAM.CREATE.M",
+            json!({ "name": "M", "mirror": { "name": "S" } }),
+        )
+        .await?;
+    eventually("the mirror", LIMIT, || async {
+        Ok((stream.api("STREAM.INFO.M", Value::Null).await?["state"]["last_seq"] == 200).then_some(()))
+    })
+    .await?;
+    stream.expect_in("M", 1..=200).await?;
+
+    let (mut described, backup) = natterjack_tests::snapshot(&stream.client).await?;
+    described["config"]["metadata"] = json!({});
+    let other = Server::start().await?;
+    let copy = Stream::of(&other).await?;
+    natterjack_tests::restore(&copy.client, &described, &backup).await?;
+    copy.expect(1..=200).await
+}
+
+#[tokio::test]
+async fn new_replicas_get_stubs_and_read_from_the_bucket() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut servers = cluster(3, &bucket.config("key: secret")).await?;
+    let mut stream = Stream::of(&servers[0]).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=200).await?;
+    stream.until_offloaded(200).await?;
+    assert!(!bucket.shows(1)?);
+    let first = stream.api("STREAM.INFO.S", Value::Null).await?["cluster"]["leader"].clone();
+    stream.replicas = 3;
+    stream.configure("UPDATE", json!({})).await?;
+    eventually("three replicas", LIMIT, || async {
+        let others = &stream.api("STREAM.INFO.S", Value::Null).await?["cluster"]["replicas"];
+        Ok((others[0]["current"] == true && others[1]["current"] == true).then_some(()))
+    })
+    .await?;
+    let at = ["n1", "n2", "n3"]
+        .iter()
+        .position(|name| first == *name)
+        .ok_or("no leader")?;
+    servers[at].terminate().await?;
+    let stream = Stream::of(&servers[(at + 1) % 3]).await?;
+    stream.until_offloaded(200).await?;
+    stream.publish(201..=210).await?;
+    stream.until_offloaded(210).await?;
+    stream.expect(1..=210).await
+}
+
+#[tokio::test]
+async fn a_read_only_drill_changes_nothing() -> Outcome {
+    let bucket = Bucket::new()?;
+    let policy = "stream_policies: [{ tier: cold, local_age: \"1ms\" }]";
+    let server = Server::with_config(&(bucket.config("") + policy)).await?;
+    let stream = Stream::of(&server).await?;
+    stream.configure("CREATE", json!({})).await?;
+    stream.publish(1..=50).await?;
+    stream.until_offloaded(50).await?;
+
+    let drill = Server::with_config(&bucket.config("read_only: true")).await?;
+    let copy = Stream::of(&drill).await?;
+    assert_eq!(
+        copy.api("TIER.RESTORE", json!({ "tier": "cold" })).await?["streams"][0]["saved_seq"],
+        50
+    );
+    copy.expect(1..=50).await?;
+    let refusal = patient::publish(&copy.client, "s.1", &[], "no".into()).await?;
+    assert!(
+        String::from_utf8_lossy(&refusal).contains("read-only"),
+        "{refusal:?}"
+    );
+    patient::delete(&copy.client, "S").await?;
+
+    stream.publish(51..=60).await?;
+    assert_eq!(stream.until_offloaded(60).await?["state"], "ok");
+    stream.expect(1..=60).await
+}

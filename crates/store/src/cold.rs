@@ -63,6 +63,12 @@ impl Meta {
     pub fn subject(&self) -> &[u8] {
         self.0.subject()
     }
+
+    /// Size as nats-server counts it.
+    #[must_use]
+    pub fn accounted(&self, storage: crate::Storage) -> u64 {
+        self.0.view().accounted(storage)
+    }
 }
 
 impl From<Message> for Meta {

@@ -101,6 +101,8 @@ pub struct Consumers {
     pub(crate) commits_first: bool,
     /// Whether the stream has other replicas, from which damaged messages can be repaired.
     pub(crate) has_replicas: bool,
+    /// Whether damaged messages may be repaired from a bucket.
+    pub(crate) has_tier: bool,
     /// The stream's retention, as of the last run.
     pub(crate) retention: Retention,
     /// Consumers created, updated or deleted since the last `take_changed`.

@@ -88,7 +88,7 @@ impl Consumers {
             }
             consumer.runnable = false;
             consumer.queued = false;
-            consumer.is_repairable = self.has_replicas;
+            consumer.is_repairable = self.has_replicas || self.has_tier;
             consumer.repair_wait.take_if(|_| store.state().lost_msgs == 0);
             consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
             let messages = left.messages.min(TURN_MESSAGES);

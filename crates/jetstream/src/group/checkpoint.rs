@@ -72,6 +72,7 @@ impl StreamGroup {
         if let Some((applied, mut bytes)) = checkpoint {
             self.applied = applied;
             let _partial = self.decode(&mut bytes, now);
+            self.follow_manifest();
         } else {
             self.apply_first_seq();
         }

@@ -311,21 +311,12 @@ impl Stream {
         if full { fail(SUBJECT_FULL) } else { Ok(()) }
     }
 
-    /// Zero while that message is being fetched, so that the stream stays within its limit.
     fn oldest_size(&self, subject: &[u8]) -> u64 {
-        let Some(message) = self
+        let oldest = self
             .store
             .first_for(subject)
-            .and_then(|seq| self.store.try_load(seq).ok()?.ok())
-        else {
-            return 0;
-        };
-        accounted(
-            self.storage(),
-            message.subject().len(),
-            message.headers().len(),
-            message.payload().len(),
-        )
+            .and_then(|seq| self.store.meta(seq).ok());
+        oldest.map_or(0, |meta| meta.accounted(self.storage()))
     }
 }
 

@@ -44,6 +44,7 @@ use crate::storage::{StorageError, strays};
 use crate::stream::outbox::Outbox;
 use crate::stream::requests::{Control, Ending, Query};
 use crate::stream::subscriptions;
+use crate::tier;
 use configs::{ConfigIndex, Configs};
 use limits::server_limits;
 
@@ -211,6 +212,8 @@ impl JsAccount {
             index: Box::new(index.read().clone()),
             is_enabled: self.is_enabled(),
             environment: self.environment.load_full(),
+            account: Arc::clone(&self.account.name),
+            policies: tier::policies(&self.jetstream, &self.account.name),
         }
     }
 
@@ -267,14 +270,22 @@ impl JsAccount {
             .map(|stream| {
                 // Mirrors and sources count as consumers of their origin, though they are not listed.
                 let consumers = stream.consumers.read().len() + sourcing.get(&*stream.name).unwrap_or(&0);
-                (stream.config(), stream.state.lock().bytes, consumers as u64)
+                (stream.config(), stream.local_bytes(), consumers as u64)
             })
             .collect();
-        let used = streams.iter().map(|(config, bytes, consumers)| Used {
-            config,
-            bytes: *bytes,
-            consumers: *consumers,
-        });
+        let known = self.configs();
+        let reserving: Vec<_> = streams
+            .iter()
+            .map(|(config, ..)| known.reserving(config))
+            .collect();
+        let used = streams
+            .iter()
+            .zip(&reserving)
+            .map(|((_, bytes, consumers), config)| Used {
+                config,
+                bytes: *bytes,
+                consumers: *consumers,
+            });
         let environment = self.environment.load();
         AccountInfo {
             domain: environment.domain.clone(),
@@ -437,6 +448,7 @@ impl JsAccount {
     /// Ends a stream's task and deletes its data.
     async fn destroy_stream(&self, stream: &Arc<Stream>, deletion: Deletion) {
         let mut ended = stream.ask(|reply| Control::End(Ending::Deleted, reply)).await;
+        tier::deletion::on_destroyed(&self.jetstream, stream).await;
         // Mark the folder first, so that the next start does not adopt it as a stray. For a folder without files, the
         // catalog's entry does that.
         if stream.config().storage == Storage::File
@@ -487,9 +499,8 @@ impl JsAccount {
             self.remove_stream(stream, Deletion::Unlogged).await;
             return Ok(());
         }
-        catalog
-            .change_then(change.into(), self.remove_stream(stream, Deletion::Logged))
-            .await
+        let delete = catalog.change_then(change.into(), self.remove_stream(stream, Deletion::Logged));
+        tier::deletion::with_intent(&self.jetstream, stream, Box::pin(delete)).await
     }
 
     /// Removes a stream that has left the catalog from the account, and destroys it.

@@ -33,6 +33,7 @@ pub mod replicas;
 mod source;
 pub mod storage;
 pub mod stream;
+mod tier;
 mod time;
 pub mod timings;
 

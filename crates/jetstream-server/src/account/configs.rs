@@ -1,12 +1,14 @@
 //! The existing stream configs and limits that a new config is validated against. They are indexed, so that validation
 //! does not slow down with thousands of streams.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use natterjack_broker::preempt;
 use natterjack_jetstream::Environment;
-use natterjack_jetstream::stream::{Context, NoStreams, Streams};
+use natterjack_jetstream::stream::{Context, Streams};
+use natterjack_jsapi::extensions::tier::{StreamPolicy, TierSettings};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_subject::sublist::{Sublist, Subscriber};
 use parking_lot::Mutex;
@@ -142,7 +144,7 @@ impl ConfigIndex {
         self.subjects.record(name, before, current);
     }
 
-    /// Bytes reserved by all streams with this storage type, other than the stream `except`.
+    /// The `max_bytes` of all streams with this storage type, other than the stream `except`. Tiered streams reserve less.
     pub(super) fn reserved(&self, storage: Storage, except: &str) -> i128 {
         let excluded = self
             .streams
@@ -179,12 +181,45 @@ pub(crate) struct Configs {
     /// Whether JetStream is enabled; otherwise its streams are hidden.
     pub(super) is_enabled: bool,
     pub(crate) environment: Arc<Environment>,
+    pub(super) account: Arc<str>,
+    pub(super) policies: Vec<StreamPolicy>,
+}
+
+impl Streams for Configs {
+    fn config(&self, name: &str) -> Option<&StreamConfig> {
+        self.index.config(name).filter(|_| self.is_enabled)
+    }
+
+    fn overlaps(&self, subjects: &[String], except: &str) -> bool {
+        self.is_enabled && self.index.overlaps(subjects, except)
+    }
+
+    fn all(&self) -> Vec<&StreamConfig> {
+        if self.is_enabled {
+            self.index.all()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn tier_settings(&self, config: &StreamConfig) -> TierSettings {
+        TierSettings::effective(config, &self.account, &self.policies, &TierSettings::default())
+    }
 }
 
 impl Configs {
     /// The visible streams.
     pub(crate) fn streams(&self) -> &dyn Streams {
-        if self.is_enabled { &*self.index } else { &NoStreams }
+        self
+    }
+
+    /// `config`, with what the stream reserves as its `max_bytes`.
+    pub(crate) fn reserving<'a>(&self, config: &'a StreamConfig) -> Cow<'a, StreamConfig> {
+        let (mut reserving, reserved) = (Cow::Borrowed(config), self.reserved_bytes(config));
+        if reserved != config.max_bytes {
+            reserving.to_mut().max_bytes = reserved;
+        }
+        reserving
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&StreamConfig> {

@@ -8,9 +8,12 @@ use natterjack_broker::operator;
 use natterjack_config::options::{AccountJetStream, Options};
 use natterjack_jetstream::consumer::Limits as ConsumerLimits;
 use natterjack_jetstream::environment::ServerLimits;
+use natterjack_jetstream::stream::Streams as _;
+use natterjack_jetstream::stream::config::tier::reserved_bytes;
 use natterjack_jetstream::{Allowances, BatchLimits, Environment, StreamGroup};
 use natterjack_jsapi::account::Limits;
 use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::extensions::tier::TierSettings;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
@@ -110,6 +113,16 @@ pub(crate) fn insufficient_resources_text(error: &ApiError) -> String {
 }
 
 impl JetStream {
+    /// The part of its `max_bytes` that a stream of `account` reserves.
+    pub(crate) fn reserved_bytes(&self, account: &str, config: &StreamConfig) -> i64 {
+        if config.max_bytes <= 0 {
+            return config.max_bytes;
+        }
+        let policies = crate::tier::policies(self, account);
+        let settings = TierSettings::effective(config, account, &policies, &TierSettings::default());
+        reserved_bytes(config.max_bytes, &settings)
+    }
+
     /// Checks that the server has the `reserved` resources. Always succeeds in clustered mode, where an account's
     /// limits apply to all servers together and more servers may join.
     ///
@@ -141,6 +154,7 @@ impl JetStream {
 
     /// Applies the limits of the reloaded configuration.
     pub fn reconfigure(&self) {
+        self.tiers.configure(&self.host.broker.config.load().tiers);
         self.apply_server_limits();
         let limits = {
             let mut current = self.batch_limits.lock();
@@ -290,16 +304,25 @@ impl JsAccount {
             Storage::Memory => (self.jetstream.memory_max(), errors::MEMORY_RESOURCES_EXCEEDED),
         };
         let accounts = self.jetstream.accounts();
-        let reserved = accounts.iter().map(|account| {
+        let except = |account: &Self| {
             let is_own = account.account.name == self.account.name;
-            let except = if is_own { config.name.as_str() } else { "" };
-            account
-                .local_configs
-                .read_recursive()
-                .reserved(config.storage, except)
+            if is_own { config.name.as_str() } else { "" }
+        };
+        let at_most = accounts.iter().map(|account| {
+            let configs = account.local_configs.read_recursive();
+            configs.reserved(config.storage, except(account))
         });
-        let required = reserved.sum::<i128>() + i128::from(config.max_bytes.max(1));
-        if required > i128::from(max).min(i64::MAX.into()) {
+        // Policies change what streams reserve, so the exact sum needs a pass over all of them.
+        let exactly = accounts.iter().map(|account| {
+            let configs = account.local_configs.read_recursive().clone();
+            let mut others = configs.all();
+            others.retain(|other| other.storage == config.storage && other.name != except(account));
+            let reserved = |other| self.jetstream.reserved_bytes(&account.account.name, other).max(0);
+            others.into_iter().map(reserved).map(i128::from).sum::<i128>()
+        });
+        let own = self.jetstream.reserved_bytes(&self.account.name, config).max(1);
+        let left = i128::from(max).min(i64::MAX.into()) - i128::from(own);
+        if at_most.sum::<i128>() > left && exactly.sum::<i128>() > left {
             return Err(error);
         }
         Ok(())

@@ -4,6 +4,7 @@ pub(super) use natterjack_cluster::api::stream_of;
 use natterjack_jsapi::consumer::CreateRequest;
 use natterjack_jsapi::extensions::incoming::FILL;
 use natterjack_jsapi::extensions::redrive::{REDRIVE, UNBLOCK};
+use natterjack_jsapi::extensions::tier::{STREAM_TIER, TIER_LIST, TIER_RESTORE};
 use natterjack_jsapi::request::Pause;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
@@ -13,11 +14,15 @@ use super::Request;
 pub(super) const STREAM_EXPLAIN: &str = "STREAM.EXPLAIN";
 
 /// Parses the subject of an API call. [`ApiCall`] is closed, so each later call counts as one that goes to the same server:
-/// STREAM.EXPLAIN as STREAM.INFO, STREAM.FILL as STREAM.PURGE, and the calls about dead letters as CONSUMER.INFO.
+/// STREAM.EXPLAIN and STREAM.TIER as STREAM.INFO, STREAM.FILL as STREAM.PURGE, TIER.LIST and TIER.RESTORE as STREAM.NAMES,
+/// and the calls about dead letters as CONSUMER.INFO.
 pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
     let names_of = |call| suffix.strip_prefix(call)?.strip_prefix('.');
     ApiCall::parse(suffix).or_else(|| {
-        if let Some(stream) = names_of(STREAM_EXPLAIN) {
+        if [TIER_LIST, TIER_RESTORE].contains(&suffix) {
+            return Some(ApiCall::StreamNames);
+        }
+        if let Some(stream) = names_of(STREAM_EXPLAIN).or_else(|| names_of(STREAM_TIER)) {
             return (!stream.contains('.')).then_some(ApiCall::StreamInfo { stream });
         }
         if let Some(stream) = names_of(FILL) {
@@ -39,7 +44,10 @@ pub(super) fn response_kind(suffix: &str) -> Option<&'static str> {
         (UNBLOCK, "consumer_unblock_response"),
     ];
     let found = calls.iter().find(|(call, _)| suffix.starts_with(call));
-    found.map(|(_, kind)| *kind)
+    found.map_or_else(
+        || super::stream::tier::response_kind(suffix),
+        |(_, kind)| Some(*kind),
+    )
 }
 
 /// Whether `call` needs clustered mode.

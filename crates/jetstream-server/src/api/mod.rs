@@ -222,6 +222,12 @@ async fn handle_requests(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQu
                     }
                     mailbox.release(bytes);
                 }
+                Work::Job(job) => {
+                    task.finish_pending().await;
+                    if let Err(cause) = catch_async(job.0).await {
+                        report_panic(&cause);
+                    }
+                }
             }
         }
         task.outbox.dispatcher.flush();
@@ -263,6 +269,7 @@ impl ApiTask {
             && self.admit(request, &call)
         {
             let is_handled = match &mode {
+                _ if self.handle_tier_call(request, stream_of(&call)) => true,
                 Mode::Standalone => false,
                 Mode::Clustered(node) => {
                     self.handle_as_meta_leader(node, request, &call).await
@@ -333,6 +340,7 @@ impl ApiTask {
 
     fn respond_error(&mut self, request: &Request, kind: &str, error: &ApiError) {
         audit::count_error(&self.account);
+        let kind = stream::tier::response_kind(&request.suffix).unwrap_or(kind);
         let mut out = Vec::new();
         encode_error(&mut out, kind, error);
         self.respond(request, &out);

@@ -13,6 +13,7 @@ use natterjack_net::mailbox::MailboxQueue;
 use natterjack_subject::names::nuid;
 
 use super::Request;
+use super::stream::tier::Job;
 use super::template::PendingPublish;
 use crate::host::{Host, publish_advisory};
 
@@ -25,6 +26,7 @@ pub(super) enum Work {
     Call(Request),
     /// A message on a template's subject whose stream must be created first.
     PendingPublish(PendingPublish),
+    Job(Job),
 }
 
 #[derive(Debug, Default)]
@@ -73,12 +75,14 @@ impl Limits {
 }
 
 /// Subject prefixes of info requests, which have a separate queue in nats-server.
-const INFO_PREFIXES: [&str; 9] = [
+const INFO_PREFIXES: [&str; 11] = [
     "INFO",
     "STREAM.NAMES",
     "STREAM.LIST",
     "STREAM.INFO.",
     "STREAM.EXPLAIN.",
+    "STREAM.TIER.",
+    "TIER.LIST",
     "CONSUMER.INFO.",
     "CONSUMER.EXPLAIN.",
     "CONSUMER.NAMES.",
@@ -94,6 +98,10 @@ fn is_info_request(request: &Request) -> bool {
 impl RequestQueue {
     pub(super) fn push_pending_publish(&mut self, pending: PendingPublish) {
         self.items.push(Work::PendingPublish(pending));
+    }
+
+    pub(super) fn push_job(&mut self, job: Job) {
+        self.items.push(Work::Job(job));
     }
 
     /// Queues a request. If that reaches the limit, drops all requests of its kind. Returns what was dropped.

@@ -1,6 +1,7 @@
 //! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
 
 mod fill;
+pub(super) mod tier;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use super::{ApiTask, Request, StreamApiRequest, audit};
 use crate::account::JsAccount;
 use crate::stream::requests::Query;
 use crate::stream::task::{StreamContext, StreamTask};
+use crate::tier::admission::check_bucket;
 use crate::time;
 
 /// Maximum size of the deleted sequences in a response. nats-server has no limit, but a much larger response would close
@@ -61,7 +63,10 @@ impl ApiTask {
 
     pub(super) async fn create(&mut self, request: &Request, name: &str) {
         let result = match self.validate_create(request, name).await {
-            Ok(Create::New(config)) => return self.start_creation(request, config),
+            Ok(Create::New(config)) => match check_bucket(&self.account, None, &config).await {
+                Ok(()) => return self.start_creation(request, config),
+                Err(error) => Err(error),
+            },
             Ok(Create::Existing) => created_response(&self.account, name).await,
             Err(error) => Err(error),
         };
@@ -137,6 +142,12 @@ impl ApiTask {
         let is_slow = request.is_large();
         self.account.check_resources(&config)?;
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        check_bucket(&self.account, Some(&stream.config()), &config).await?;
+        if stream.is_tiered() {
+            let config = Box::new(config.clone());
+            let checked = stream.ask(|reply| Query::CheckConfig { config, reply });
+            checked.await.unwrap_or(Ok(()))?;
+        }
         let info = self.account.update_stream(&stream, config, is_slow).await?;
         audit::stream_action(&mut self.outbox, &self.account, name, "UPDATED", "modify");
         let mut out = Vec::new();

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
-
-use natterjack_jsapi::{ApiCall, ApiError, json, response};
+use natterjack_jetstream::stream::config::tier::check_not_restoring;
+use natterjack_jsapi::extensions::tier::STREAM_TIER;
+use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 use natterjack_net::spawn::run_blocking;
 
 use super::calls::{STREAM_EXPLAIN, StreamCall};
@@ -72,6 +73,11 @@ impl StreamApiRequest {
         if let Err(error) = self.request.check_deadline(&self.account) {
             return self.refuse(&mut task.cx, error);
         }
+        if matches!(call, StreamCall::Purge | StreamCall::DeleteMessage)
+            && let Err(error) = check_not_restoring(task.cx.group.stream().config())
+        {
+            return self.refuse(&mut task.cx, error);
+        }
         let is_slow = if call.is_quick() {
             self.request.is_large()
         } else {
@@ -106,6 +112,9 @@ impl StreamApiRequest {
     /// Answers an info or list call from the local replica of a stream that has lost its quorum.
     fn respond_from_replica(self, call: &StreamCall, cx: &mut StreamContext) {
         let result = match call {
+            StreamCall::Info if self.request.suffix.starts_with(STREAM_TIER) => {
+                Err(errors::CLUSTER_NOT_AVAIL)
+            }
             StreamCall::Info => self.stream_info(cx),
             _ => self.list_from_replica(cx),
         };

@@ -19,6 +19,7 @@ use super::{ApiTask, Request, RequestQueue, audit};
 use crate::account::JsAccount;
 use crate::storage::StorageError;
 use crate::stream::subscriptions;
+use crate::tier::admission::{check_bucket, check_tier};
 
 /// Names per page.
 const NAMES_MAX: u64 = 1024;
@@ -147,6 +148,9 @@ async fn create_template(
         check_template(name, &params, exists, &configs.context(false))?
     };
     check_limits(account, &template)?;
+    if let Some(config) = &template.config {
+        check_bucket(account, None, config).await?;
+    }
     let entry = TemplateOf {
         account: account.account.name.to_string(),
         template: template.clone(),
@@ -282,6 +286,7 @@ impl ApiTask {
         };
         self.account
             .check_resources(&config)
+            .and_then(|()| check_tier(&self.account, None, &config))
             .map_err(TemplateError::Rejected)?;
         self.account.create_stream(config, template).await?;
         audit::stream_action(&mut self.outbox, &self.account, &name, "CREATED", "create");

@@ -66,6 +66,7 @@ pub(super) const fn backup_bytes_max(room: u64) -> u64 {
 pub(crate) fn check_config(account: &JsAccount, config: &StreamConfig) -> Result<StreamConfig, ApiError> {
     let configs = account.configs();
     check_restore(&config.name, config, &configs.context(false), |config| {
+        crate::tier::admission::check_tier(account, None, config)?;
         account.check_resources(config)
     })
 }

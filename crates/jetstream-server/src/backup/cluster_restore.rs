@@ -216,7 +216,8 @@ impl ClusterRestore<'_> {
     pub(crate) async fn run(self, path: PathBuf, restore: &Arc<Restore>) -> Result<Vec<u8>, ApiError> {
         // Other streams may have been created while the archive arrived.
         let config = run_blocking(true, || check_config(self.account, &restore.config))?;
-        let members = placement::choose_near(self.node, None, None, &config).await?;
+        let needs = placement::reserving(self.node, &self.account.account.name, &config);
+        let members = placement::choose_near(self.node, None, None, &needs).await?;
         let inactive = StreamConfig {
             subjects: Vec::new(),
             mirror: None,

@@ -49,6 +49,12 @@ pub struct JetStream {
     /// Names of the streams that reports of the store have mentioned. A report may outlive its stream.
     pub(crate) reported_names: Mutex<BTreeMap<GroupId, StreamName>>,
     pub(crate) next_group_id: AtomicU32,
+    pub tiers: natterjack_bucket::Tiers,
+    pub(crate) tier_turns: crate::tier::Turns,
+    pub(crate) tier_probes: crate::tier::admission::Probes,
+    pub(crate) tier_requests: crate::tier::listing::Requests,
+    pub(crate) tier_usage: crate::tier::peers::UsageCache,
+    pub(crate) deletions: crate::tier::deletion::Deletions,
     accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
     background: Mutex<Background>,
     lock: Mutex<Option<File>>,

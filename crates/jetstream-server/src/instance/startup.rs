@@ -31,6 +31,7 @@ use crate::storage::{
     self, DirectoryError, StorageError, default_folder, encryption, inline_commit, lock_and_open,
     maintenance, memory_budget, reserve_bytes, resource_limits,
 };
+use crate::tier;
 
 impl JetStream {
     /// Locks the storage directory, and opens the store and the catalog.
@@ -74,7 +75,15 @@ impl JetStream {
         let (memory_max, store_max) = resource_limits(&host.broker.config.load_full().options, &folder);
         // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.
         let next_group_id = AtomicU32::new(catalog.next_group().max(store.next_group().0));
+        let tiers = natterjack_bucket::Tiers::new(folder.join("tier-cache"));
+        tiers.configure(&host.broker.config.load().tiers);
         Ok(Arc::new(Self {
+            tiers,
+            tier_turns: tier::Turns::default(),
+            tier_probes: tier::admission::Probes::default(),
+            tier_requests: tier::listing::Requests::default(),
+            tier_usage: tier::peers::UsageCache::default(),
+            deletions: tier::deletion::Deletions::open(&folder),
             folder,
             store,
             usage: [store_max, memory_max].map(|max| {
@@ -115,6 +124,9 @@ impl JetStream {
         } else {
             self.recover_streams()?;
         }
+        tier::deletion::start(self);
+        let opener = tier::restore::run_opener(Arc::downgrade(self));
+        self.track_task(spawn_critical("The task that opens restored streams", opener));
         let maintenance_task = spawn_critical(
             "The store maintenance task",
             maintenance::run(Arc::downgrade(self)),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::consumer_names::{Cursor, NameUpdates};
 use super::handover::HandoverRequest;
 use crate::reconcile::divergence::ReplicaDigest;
+use crate::tier::restore::Progress;
 
 requests! {
     /// Asks a stream's leader to send the stream info to the client at `reply`, once meta log entry `index` has taken
@@ -62,6 +63,12 @@ requests! {
     pub(crate) FetchAccount = "Fetch" { account: String } -> ();
     /// Returns the receiver's accounts that have JetStream enabled.
     pub(crate) Accounts = "Accounts" -> Vec<String>;
+    /// Whether the receiver needs no object of a stream that is leaving its tier. Needs `LEVEL_TIERS`, like the next two.
+    pub(crate) TierIsLocal = "TierIsLocal" { group: u64 } -> bool;
+    /// Returns the group ids of the receiver's replicas in an account, with the bytes that each has in `tier`.
+    pub(crate) TierBytes = "TierBytes" { account: String, tier: String } -> Vec<(u64, u64)>;
+    /// Asks a stream's leader how its restore from a tier is going.
+    pub(crate) TierProgress = "TierProgress" { group: u64 } -> Option<Progress>;
 }
 
 /// The change that a [`SendInfo`] reports, which selects the response type.
@@ -123,6 +130,9 @@ mod tests {
         round_trip::<ReplicaContent>(r#"{"Content":{"group":1}}"#);
         round_trip::<StreamSizes>(r#""Sizes""#);
         round_trip::<FetchAccount>(r#"{"Fetch":{"account":"A"}}"#);
+        round_trip::<TierIsLocal>(r#"{"TierIsLocal":{"group":1}}"#);
+        round_trip::<TierBytes>(r#"{"TierBytes":{"account":"A","tier":"cold"}}"#);
+        round_trip::<TierProgress>(r#"{"TierProgress":{"group":1}}"#);
         round_trip::<Accounts>(r#""Accounts""#);
     }
 
@@ -150,6 +160,7 @@ mod tests {
         check::<UsageReport>(r#"{"streams":[[1,2,3]],"api":[4,5]}"#);
         check::<UsageReport>(r#"{"streams":[],"api":[4,5],"other_tiers":[[1,3,2]]}"#);
         check::<NameUpdates>(r#"{"upto":{"run":1,"number":2},"streams":[[1,"c."],[2,null]]}"#);
+        check::<Progress>(r#"{"state":"ok","activity":"opening","error":""}"#);
         check::<ReplicaDigest>(r#"{"applied":1,"digest":2}"#);
     }
 }

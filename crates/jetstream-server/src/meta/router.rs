@@ -23,12 +23,14 @@ use super::cluster_info;
 use super::requests::{
     AccountUsage, Accounts, AccountsUsage, AddTombstone, AwaitDeleted, ChangedNames, CheckConfig,
     ConsumerInfos, ConsumerRequest, DropTombstones, FetchAccount, Handover, RecordDurables, ReplicaContent,
-    SendInfo, StreamChange, StreamInfos, StreamSizes, Tombstones, YieldConsumer,
+    SendInfo, StreamChange, StreamInfos, StreamSizes, TierBytes, TierIsLocal, TierProgress, Tombstones,
+    YieldConsumer,
 };
 use crate::reconcile::divergence::ReplicaDigest;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
 use crate::stream::requests::{Query, TaskRequest};
+use crate::tier;
 
 /// Initial interval of polling for the effect of a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -147,6 +149,9 @@ impl RequestRouter<'_> {
             StreamSizes(_) => self.node.usage().led_stream_sizes(),
             FetchAccount(r) => operator::ensure_account(&self.node.host.broker, &r.account).await,
             Accounts(_) => jetstream.enabled_accounts(),
+            TierIsLocal(r) => tier::peers::is_local(&jetstream, self.node, r.group),
+            TierBytes(r) => tier::peers::local_usage(&jetstream, &r.account, &r.tier),
+            TierProgress(r) => tier::restore::led_progress(&jetstream, self.node, r.group).await,
         });
         rpc::answer(self.node, from, request).await
     }

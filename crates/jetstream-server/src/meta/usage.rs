@@ -50,7 +50,7 @@ impl UsageReports<'_> {
                 .get(group)
                 .filter(crate::reconcile::local_replicas::OpenReplica::leads)?
                 .stream;
-            let bytes = stream.state.lock().bytes;
+            let bytes = stream.local_bytes();
             let consumers = stream.consumers.read().len() as u64;
             Some((group, bytes, consumers))
         });
@@ -125,7 +125,7 @@ impl UsageReports<'_> {
             .node
             .local_replicas
             .get(group)
-            .map_or(0, |replica| replica.stream.state.lock().bytes);
+            .map_or(0, |replica| replica.stream.local_bytes());
         let deleted = self
             .node
             .meta
@@ -151,13 +151,15 @@ impl UsageReports<'_> {
                 .map(|assigned| (assigned.group, Arc::clone(assigned)))
                 .collect()
         });
-        let used = streams.iter().map(|(group, assigned)| {
+        let configs = account.configs();
+        let reserving: Vec<_> = streams.values().map(|a| configs.reserving(&a.config)).collect();
+        let used = streams.iter().zip(&reserving).map(|((group, assigned), config)| {
             let (bytes, consumers) = led
                 .get(group)
                 .copied()
                 .unwrap_or_else(|| self.last_known_usage(*group));
             Used {
-                config: &assigned.config,
+                config,
                 // Each replica counts.
                 bytes: bytes * assigned.members.len() as u64,
                 consumers,
@@ -195,7 +197,7 @@ impl UsageReports<'_> {
     pub(super) fn led_stream_sizes(self) -> Vec<(u64, u64)> {
         let replicas = self.node.local_replicas.all().into_iter();
         let led = replicas.filter(|(_, replica)| has_storage_limits(&replica.account) && replica.leads());
-        led.map(|(group, replica)| (group, replica.stream.state.lock().bytes))
+        led.map(|(group, replica)| (group, replica.stream.local_bytes()))
             .collect()
     }
 

@@ -16,6 +16,7 @@ use natterjack_cluster::{Disposal, LocalReplica as _, Node, Notice, Peer, Servic
 use natterjack_config::cluster::RouteUrl;
 use natterjack_jetstream::meta::{Assigned, Assignment};
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::clock;
 use natterjack_net::spawn::run_blocking;
 use natterjack_peers::{PeerRequest, Topic};
@@ -63,6 +64,13 @@ impl Node for ClusterNode {
         }
     }
 
+    fn reserved_bytes(&self, account: &str, config: &StreamConfig) -> i64 {
+        match self.jetstream() {
+            Ok(jetstream) => jetstream.reserved_bytes(account, config),
+            Err(_) => config.max_bytes,
+        }
+    }
+
     fn wall_clock(&self) -> GoTime {
         clock::wall()
     }
@@ -79,7 +87,10 @@ impl Node for ClusterNode {
         let Ok(jetstream) = self.jetstream() else { return };
         match notice {
             Notice::Assigned(assigned) => jetstream.record_assignment(assigned),
-            Notice::Unassigned(assigned) => jetstream.remove_assignment(assigned),
+            Notice::Unassigned(assigned) => {
+                jetstream.remove_assignment(assigned);
+                jetstream.deletions.wake();
+            }
             Notice::ClusterId(id) => self.peers.set_cluster_id(id),
             Notice::Removed => Monitor::on_removed(self),
             Notice::Recreated(assigned) => {

@@ -20,7 +20,7 @@ use crate::storage::strays;
 use crate::stream::requests::{Control, Ending};
 use crate::stream::subscriptions;
 use crate::stream::task::{Ended, Log};
-use crate::{JetStream, time};
+use crate::{JetStream, tier, time};
 
 impl JsAccount {
     /// Stops the local replica of stream `name`, and disposes of its files.
@@ -120,6 +120,7 @@ impl JetStream {
         log: &MemberLog,
         disposal: Disposal,
     ) -> Result<(), ReplicaError> {
+        tier::deletion::on_disposed(self, local).await;
         for group_id in self.consumer_logs(group_id) {
             self.remove_consumer_log(group_id).await;
         }

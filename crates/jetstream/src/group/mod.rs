@@ -224,7 +224,9 @@ impl StreamGroup {
     fn apply_first_seq(&mut self) {
         let stream = &mut self.stream;
         let first_seq = stream.config().first_seq;
-        if first_seq > 1 && stream.store.state().last_seq == Seq::ZERO {
+        // A saved stream may have messages from before an update of its first sequence.
+        let is_restoring = crate::stream::config::tier::check_not_restoring(stream.config()).is_err();
+        if first_seq > 1 && stream.store.state().last_seq == Seq::ZERO && !is_restoring {
             stream.store.skip_to(Seq(first_seq.saturating_sub(1)), 0);
             stream.reset_overlay();
         }
@@ -295,6 +297,7 @@ impl StreamGroup {
     /// Ends the replay.
     pub fn restored(&mut self, now: Now) {
         self.restoring = false;
+        self.follow_manifest();
         self.stream.reset_overlay();
         self.stream.resume_upstreams();
         self.consumers.restored(self.stream.store.as_mut(), now);

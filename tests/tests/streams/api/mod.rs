@@ -5,3 +5,4 @@ mod config;
 mod error_codes;
 mod pages;
 mod queues;
+mod tiers;

@@ -26,10 +26,12 @@ use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::api::list::{STREAMS_MAX, page};
+use crate::api::stream::tier;
 use crate::api::{ApiTask, Request, audit, consumer, encode_error};
 use crate::meta::{StreamChange, requests};
 use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
+use crate::tier::admission::check_bucket;
 
 /// Timeout for another server's stream infos.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -57,7 +59,7 @@ impl PendingResponse {
             account: Arc::clone(account),
             node: Arc::clone(node),
             request: request.clone(),
-            kind,
+            kind: tier::response_kind(&request.suffix).unwrap_or(kind),
         }
     }
 
@@ -351,11 +353,12 @@ impl ApiTask {
         if incoming::is_incoming(&config) {
             self.account.jetstream.host.require_level(LEVEL_INCOMING)?;
         }
+        check_bucket(&self.account, None, &config).await?;
         let members = placement::choose_near(
             &*pending.node,
             pending.requester_cluster().await,
             pending.requester_server(),
-            &config,
+            &placement::reserving(&*pending.node, &self.account.account.name, &config),
         )
         .await?;
         let account = &self.account.account.name;
@@ -387,6 +390,7 @@ impl ApiTask {
             Ok::<_, ApiError>(config)
         })?;
         let assigned = self.assignment(&pending.node, name)?;
+        check_bucket(&self.account, Some(&assigned.config), &config).await?;
         // Validate first, since a rejected update must not move the stream.
         pending
             .node

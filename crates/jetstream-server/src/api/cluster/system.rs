@@ -1,5 +1,6 @@
-//! The JetStream API of the system account: account purges and cluster administration. Stream requests get an error,
-//! since the account has no streams. As in nats-server 2.15.1, cluster calls get no response on a standalone server.
+//! The JetStream API of the system account: account purges, tiers and cluster administration. Stream requests get an
+//! error, since the account has no streams. As in nats-server 2.15.1, cluster calls get no response on a standalone
+//! server.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_cluster::assignment::moves::evacuate;
 use natterjack_cluster::membership::remove_server;
 use natterjack_jetstream::Effects as _;
+use natterjack_jsapi::extensions::tier::{TIER_LIST, TIER_RESTORE};
 use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiError, errors, headers, json, response};
@@ -20,6 +22,7 @@ use natterjack_proto::headers::Headers;
 
 use super::moves::MoveCall;
 use crate::JetStream;
+use crate::api::stream::tier;
 use crate::api::{Request, audit};
 use crate::meta::rescued;
 use crate::reconcile::node::ClusterNode;
@@ -169,6 +172,11 @@ impl SystemApiTask {
             if !request.has_headers {
                 self.purge(request, name).await;
             }
+        } else if [TIER_LIST, TIER_RESTORE].contains(&request.suffix.as_str()) {
+            // A request on behalf of another account must not get the system account's rights.
+            if !request.is_forwarded {
+                self.spawn_tier_call(request);
+            }
         } else if !request.is_forwarded
             && !CLUSTER_CALLS.contains(&request.suffix.as_str())
             && !request.suffix.starts_with(ACCOUNT_PREFIX)
@@ -267,14 +275,35 @@ impl SystemApiTask {
     /// Removes a running server in a separate task, since its streams may take long to move.
     fn spawn_removal(&self, node: &Arc<ClusterNode>, request: &SystemRequest, server: u64) {
         let (node, request) = (Arc::clone(node), request.clone());
-        let mut task = Self {
-            jetstream: Arc::clone(&self.jetstream),
-            outbox: self.outbox.sibling(),
-        };
+        let mut task = self.sibling();
         tokio::spawn(async move {
             task.respond_with(&request, REMOVE_RESPONSE, remove_server(&*node, server).await);
             task.outbox.dispatcher.flush();
         });
+    }
+
+    /// Lists or restores the streams of all accounts in a separate task.
+    fn spawn_tier_call(&mut self, request: &SystemRequest) {
+        let kind = tier::response_kind(&request.suffix).unwrap_or_default();
+        let work = match tier::tier_call(&self.jetstream, None, &request.to_api_request(), kind) {
+            Ok(work) => work,
+            Err(error) => return self.respond_error(request, audit::EMPTY_CLIENT, kind, &error),
+        };
+        let (mut task, request) = (self.sibling(), request.clone());
+        tokio::spawn(async move {
+            match work.await {
+                Ok(out) => task.respond(&request, audit::EMPTY_CLIENT, &out),
+                Err(error) => task.respond_error(&request, audit::EMPTY_CLIENT, kind, &error),
+            }
+            task.outbox.dispatcher.flush();
+        });
+    }
+
+    fn sibling(&self) -> Self {
+        Self {
+            jetstream: Arc::clone(&self.jetstream),
+            outbox: self.outbox.sibling(),
+        }
     }
 
     fn respond_with(&mut self, request: &SystemRequest, kind: &str, result: Result<(), ApiError>) {

@@ -110,6 +110,7 @@ impl Control {
                     Ending::Deleted => cx.group.end("409 Consumer Deleted", &mut cx.outbox),
                     Ending::SetAside => drop(task.suspend(None)),
                 }
+                task.tiering.end(!matches!(ending, Ending::Stopped));
                 task.end(reply);
             }
         }

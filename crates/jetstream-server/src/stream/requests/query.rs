@@ -91,7 +91,10 @@ impl Query {
                 reply.send(findings::of_consumers(cx, &ids, &subject));
             }
             Self::ConsumerPlacement { name, reply } => reply.send(cx.consumer_placement(&name)),
-            Self::CheckConfig { config, reply } => reply.send(cx.group.check_consumers(&config)),
+            Self::CheckConfig { config, reply } => {
+                let checked = cx.group.check_consumers(&config);
+                reply.send(checked.and_then(|()| cx.group.check_tier_update(&config)));
+            }
             Self::OtherTiers(reply) => reply.send(other_tiers(cx)),
             Self::DurableConfigs { names, all, reply } => reply.send(durable_configs(cx, names, all)),
             Self::RecordNames { cache, group, now } => {

@@ -1,0 +1,151 @@
+//! STREAM.TIER, TIER.LIST and TIER.RESTORE. They may wait for a bucket, so each is answered by a task of its own.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use natterjack_jsapi::extensions::tier::{
+    ListRequest, RestoreRequest, STREAM_TIER, SavedStreams, TIER, TIER_LIST, TIER_RESTORE, TierRequest,
+};
+use natterjack_jsapi::{ApiError, errors, response};
+use natterjack_net::panics::catch_async;
+use tokio::sync::oneshot;
+
+use crate::api::{ApiTask, Request, audit, report_panic};
+use crate::stream::Stream;
+use crate::tier::{listing, restore};
+use crate::{JetStream, JsAccount};
+
+/// The response to a request, as JSON, once it is known.
+type Response = BoxFuture<'static, Result<Vec<u8>, ApiError>>;
+
+/// A change of the account's streams that the server makes itself.
+pub(in crate::api) struct Job(pub(in crate::api) BoxFuture<'static, ()>);
+
+impl std::fmt::Debug for Job {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Job")
+    }
+}
+
+impl JsAccount {
+    /// Runs `work` between the account's requests, so that no other change invalidates its checks.
+    pub(crate) async fn run_in_api_task<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let (sender, receiver) = oneshot::channel();
+        let job = Job(work.map(|result| drop(sender.send(result))).boxed());
+        let mailbox = self.api_queue.get().ok_or(errors::CLUSTER_NOT_AVAIL)?;
+        mailbox.push(0, |queue| queue.push_job(job));
+        receiver.await.map_err(|_| errors::CLUSTER_NOT_AVAIL)
+    }
+
+    /// Publishes a stream action advisory.
+    pub(crate) fn announce_stream(&self, name: &str, verb: &str, action: &str) {
+        let mut outbox = self.outbox();
+        audit::stream_action(&mut outbox, self, name, verb, action);
+        outbox.dispatcher.flush();
+    }
+}
+
+/// The type of the response, if `suffix` is a call about tiers.
+pub(in crate::api) fn response_kind(suffix: &str) -> Option<&'static str> {
+    match suffix {
+        TIER_LIST => Some("tier_list_response"),
+        TIER_RESTORE => Some("tier_restore_response"),
+        _ => suffix.starts_with(STREAM_TIER).then_some("stream_tier_response"),
+    }
+}
+
+/// Admits TIER.LIST or TIER.RESTORE from `account`, or else from the system account.
+pub(in crate::api) fn tier_call(
+    jetstream: &Arc<JetStream>,
+    account: Option<&str>,
+    request: &Request,
+    kind: &'static str,
+) -> Result<Response, ApiError> {
+    if request.is_empty() {
+        return Err(errors::BAD_REQUEST);
+    }
+    // Always strict: a misspelt field would restore every stream.
+    let (call, params) = if request.suffix == TIER_LIST {
+        let mut params = RestoreRequest::default();
+        params.tier = request.parse::<ListRequest>("TierListRequest", true)?.tier;
+        (TIER_LIST, params)
+    } else {
+        (TIER_RESTORE, request.parse("TierRestoreRequest", true)?)
+    };
+    let permit = jetstream.tier_requests.admit(account, call)?;
+    let (jetstream, account) = (Arc::clone(jetstream), account.map(str::to_owned));
+    let work = async move {
+        let (_permit, mut saved) = (permit, SavedStreams::default());
+        saved.streams = match call {
+            TIER_LIST => listing::list(&jetstream, account.as_deref(), &params.tier).await?,
+            _ => restore::run(&jetstream, account.as_deref(), &params).await?,
+        };
+        let mut out = Vec::new();
+        response::record(&mut out, kind, &saved);
+        Ok(out)
+    };
+    let caught = catch_async(work).map(|result| result.unwrap_or_else(|cause| Err(report_panic(&cause))));
+    Ok(caught.boxed())
+}
+
+async fn status(stream: Arc<Stream>, params: TierRequest, kind: &str) -> Result<Vec<u8>, ApiError> {
+    let status = stream.tier_status(params.drop_lost).await;
+    let status = status.ok_or_else(|| stream.offline_error().unwrap_or(errors::STREAM_NOT_FOUND))?;
+    if status.tier.is_empty() {
+        return Err(errors::stream_invalid_config(format_args!(
+            "{TIER}: the stream has no tier"
+        )));
+    }
+    let mut out = Vec::new();
+    response::record(&mut out, kind, &status);
+    Ok(out)
+}
+
+impl ApiTask {
+    fn stream_tier(&self, request: &Request, name: &str, kind: &'static str) -> Result<Response, ApiError> {
+        let params = match request.is_empty() {
+            true => TierRequest::default(),
+            false => request.parse("TierRequest", self.account.is_strict())?,
+        };
+        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        Ok(status(stream, params, kind).boxed())
+    }
+
+    /// Handles a call about tiers, and returns `false` for other calls. `stream` is that of STREAM.TIER.
+    pub(in crate::api) fn handle_tier_call(&mut self, request: &Request, stream: Option<&str>) -> bool {
+        let kind = response_kind(&request.suffix);
+        kind.inspect(|kind| self.start_tier_call(request, stream, kind))
+            .is_some()
+    }
+
+    fn start_tier_call(&mut self, request: &Request, stream: Option<&str>, kind: &'static str) {
+        let (account, mut request) = (Arc::clone(&self.account), request.clone());
+        let admitted = if let Some(name) = stream {
+            self.stream_tier(&request, name, kind)
+        } else {
+            tier_call(&account.jetstream, Some(&account.account.name), &request, kind)
+        };
+        let work = match admitted {
+            Ok(work) => work,
+            Err(error) => return self.respond_error(&request, kind, &error),
+        };
+        // A long restore has its own limit, and must not throttle the account's other requests.
+        request.claim.take_if(|_| stream.is_none());
+        tokio::spawn(async move {
+            let out = work.await.unwrap_or_else(|error| {
+                audit::count_error(&account);
+                let mut out = Vec::new();
+                response::error(&mut out, kind, &error);
+                out
+            });
+            let mut outbox = account.outbox();
+            outbox.send_response(&request.reply, &out);
+            audit::record_response(&mut outbox, &account, &request, &out);
+            outbox.dispatcher.flush();
+        });
+    }
+}

@@ -1,0 +1,164 @@
+//! Finds the streams in a tier's bucket, for `TIER.LIST` and `TIER.RESTORE`, and bounds those requests.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use natterjack_bucket::Tier;
+use natterjack_jsapi::extensions::tier::SavedStream;
+use natterjack_jsapi::{ApiError, GoTime, errors};
+use natterjack_tier::{Content, Error, Found};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::JetStream;
+
+/// Requests in progress, per account and call.
+const REQUESTS_MAX: usize = 64;
+/// Listings and reads of heads at a time, per tier.
+const READS_MAX: usize = 8;
+/// A much larger response would close the route that it crosses.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Size of a listed stream without its names.
+const ENTRY_BYTES: usize = 160;
+
+/// An account, or `None` for the system account, and its call.
+type Caller = (Option<String>, &'static str);
+
+/// The requests about tiers that a server works on.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    admitted: Mutex<BTreeMap<Caller, Arc<Semaphore>>>,
+    /// By tier.
+    reads: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+impl Requests {
+    /// Counts a request until the permit is dropped.
+    pub(crate) fn admit(
+        &self,
+        account: Option<&str>,
+        call: &'static str,
+    ) -> Result<OwnedSemaphorePermit, ApiError> {
+        let mut admitted = self.admitted.lock();
+        let permits = admitted.entry((account.map(str::to_owned), call));
+        let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(REQUESTS_MAX)));
+        let permit = Arc::clone(permits).try_acquire_owned();
+        permit.map_err(|_| unavailable(format!("too many {call} requests are in progress")))
+    }
+
+    async fn turn(&self, tier: &Tier) -> Option<OwnedSemaphorePermit> {
+        let new = || Arc::new(Semaphore::new(READS_MAX));
+        let permits = Arc::clone(
+            self.reads
+                .lock()
+                .entry(tier.name().to_owned())
+                .or_insert_with(new),
+        );
+        permits.acquire_owned().await.ok()
+    }
+}
+
+/// Error 10008 with its cause.
+pub(super) fn unavailable(why: String) -> ApiError {
+    ApiError {
+        description: why.into(),
+        ..errors::CLUSTER_NOT_AVAIL
+    }
+}
+
+fn api_error(tier: &Tier, error: Error) -> ApiError {
+    match error {
+        Error::Bucket(why) => unavailable(format!("tier {:?} is unavailable: {why}", tier.name())),
+        other => errors::stream_restore(other),
+    }
+}
+
+/// The tier `name`, for a request of `account`, or else of the system account.
+pub(super) fn tier_for(
+    jetstream: &JetStream,
+    account: Option<&str>,
+    name: &str,
+) -> Result<Arc<Tier>, ApiError> {
+    let found = match account {
+        Some(account) => super::lookup(jetstream, account, name),
+        None => jetstream
+            .tiers
+            .get(name)
+            .ok_or_else(|| format!("unknown tier {name:?}")),
+    };
+    found.map_err(errors::stream_invalid_config)
+}
+
+/// A stream in a bucket.
+pub(super) struct Saved {
+    pub(super) listed: SavedStream,
+    found: Found,
+}
+
+/// Decodes the `=XX` in a folder's name.
+fn unescape(folder: &str) -> String {
+    let mut parts = folder.split('=');
+    let mut name = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2).unwrap_or(("", part));
+        name.extend(u8::from_str_radix(code, 16));
+        name.extend(rest.as_bytes());
+    }
+    String::from_utf8_lossy(&name).into_owned()
+}
+
+impl Saved {
+    fn new(found: Found) -> Self {
+        let mut listed = SavedStream::default();
+        found.id().clone_into(&mut listed.id);
+        if let Ok(head) = &found.head {
+            (listed.account, listed.stream) = (head.account.clone(), head.stream.clone());
+            (listed.saved_seq, listed.saved_time) = (head.saved_seq, GoTime(head.saved_ns));
+        } else {
+            let mut names = found.folder.split('/').map(unescape);
+            listed.account = names.next().unwrap_or_default();
+            listed.stream = names.next().unwrap_or_default();
+        }
+        Self { listed, found }
+    }
+
+    pub(super) async fn content(&self, jetstream: &JetStream, tier: &Tier) -> Result<Content, ApiError> {
+        let _turn = jetstream.tier_requests.turn(tier).await;
+        let content = self.found.content(tier, &tier.keys()).await;
+        content.map_err(|error| api_error(tier, error))
+    }
+}
+
+/// The streams in `tier` by account and name, including those whose head is corrupt.
+pub(super) async fn find(
+    jetstream: &JetStream,
+    tier: &Tier,
+    account: Option<&str>,
+    name: Option<&str>,
+) -> Result<Vec<Saved>, ApiError> {
+    let _turn = jetstream.tier_requests.turn(tier).await;
+    let found = natterjack_tier::list(tier, account, name).await;
+    let found = found.map_err(|error| api_error(tier, error))?;
+    let mut all: Vec<Saved> = found.into_iter().map(Saved::new).collect();
+    let size = |saved: &Saved| saved.listed.account.len() + saved.listed.stream.len() + ENTRY_BYTES;
+    if all.iter().map(size).sum::<usize>() > RESPONSE_BYTES_MAX {
+        let text = format_args!("the tier has {} streams, too many for one request", all.len());
+        return Err(errors::stream_general(text));
+    }
+    all.sort_by(|a, b| (&a.listed.account, &a.listed.stream).cmp(&(&b.listed.account, &b.listed.stream)));
+    Ok(all)
+}
+
+/// Handles `TIER.LIST` for `account`, or else for the system account. A stream with a corrupt head has no recovery point.
+pub(crate) async fn list(
+    jetstream: &JetStream,
+    account: Option<&str>,
+    tier: &str,
+) -> Result<Vec<SavedStream>, ApiError> {
+    let tier = tier_for(jetstream, account, tier)?;
+    let all = find(jetstream, &tier, account, None).await?;
+    if let Some(Saved { found, .. }) = all.iter().find(|saved| saved.found.head.is_err()) {
+        tracing::warn!("Tier {:?}, {}: {}", tier.name(), found.folder, Error::CorruptHead);
+    }
+    Ok(all.into_iter().map(|saved| saved.listed).collect())
+}

@@ -1,0 +1,244 @@
+//! Creates, watches and opens the streams of a restore: in the catalog of a standalone server, or in the meta state.
+
+use std::sync::Arc;
+
+use natterjack_cluster::assignment::{placement, servers_of};
+use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jetstream::stream::check_restore;
+use natterjack_jsapi::extensions::incoming::{self, INCOMING};
+use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TIER};
+use natterjack_jsapi::stream::{Discard, StreamConfig};
+use natterjack_jsapi::{ApiError, GoTime, errors};
+use natterjack_net::spawn::run_blocking;
+use serde::{Deserialize, Serialize};
+
+use crate::meta::StreamChange;
+use crate::meta::requests::TierProgress;
+use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
+use crate::stream::Stream;
+use crate::tier::peers::ask_each;
+use crate::{JetStream, JsAccount};
+
+/// The fields of a leader's `TierStatus` that a restore follows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(super) state: String,
+    pub(super) activity: String,
+    pub(super) error: String,
+}
+
+async fn progress_of(jetstream: &JetStream, stream: &Stream) -> Option<Progress> {
+    let mut status = stream.tier_status(false).await?;
+    // A stream from a read-only tier is fenced from the start, and is filled nevertheless.
+    let tier = jetstream.tiers.get(&status.tier);
+    if status.state == FENCED && status.lost == 0 && tier.is_some_and(|tier| tier.options().read_only) {
+        OK.clone_into(&mut status.state);
+    }
+    Some(Progress {
+        state: status.state,
+        activity: status.activity,
+        error: status.error,
+    })
+}
+
+/// Handles [`TierProgress`].
+pub(crate) async fn led_progress(jetstream: &JetStream, node: &ClusterNode, group: u64) -> Option<Progress> {
+    let replica = node.local_replicas.get(group).filter(OpenReplica::leads)?;
+    progress_of(jetstream, &replica.stream).await
+}
+
+/// A stream of this server or cluster.
+#[derive(Clone)]
+pub(super) struct Existing {
+    pub(super) config: Arc<StreamConfig>,
+    pub(super) created: GoTime,
+    /// `None` on a standalone server.
+    assigned: Option<Arc<Assigned>>,
+}
+
+impl Existing {
+    fn standalone(stream: &Stream) -> Self {
+        Self {
+            config: stream.config(),
+            created: stream.created,
+            assigned: None,
+        }
+    }
+
+    fn clustered(assigned: &Arc<Assigned>) -> Self {
+        Self {
+            config: Arc::new(assigned.config.clone()),
+            created: assigned.created,
+            assigned: Some(Arc::clone(assigned)),
+        }
+    }
+
+    pub(super) fn find(account: &JsAccount, name: &str) -> Option<Self> {
+        match account.jetstream.meta_group() {
+            Some(meta) => {
+                meta.read(|registry| registry.stream(&account.account.name, name).map(Self::clustered))
+            }
+            None => account.stream(name).map(|stream| Self::standalone(&stream)),
+        }
+    }
+
+    pub(super) fn all_restoring(jetstream: &JetStream) -> Vec<(Arc<JsAccount>, Self)> {
+        let mut found = Vec::new();
+        for account in jetstream.accounts() {
+            let mut streams: Vec<Self> = match jetstream.meta_group() {
+                Some(meta) => meta.read(|registry| {
+                    let all = registry.of_account(&account.account.name);
+                    let incoming = all.filter(|assigned| incoming::is_incoming(&assigned.config));
+                    incoming.map(Self::clustered).collect()
+                }),
+                None => account
+                    .streams()
+                    .iter()
+                    .map(|stream| Self::standalone(stream))
+                    .collect(),
+            };
+            streams.retain(|stream| stream.marker().is_some());
+            found.extend(streams.into_iter().map(|stream| (Arc::clone(&account), stream)));
+        }
+        found
+    }
+
+    /// Names the saved stream, while it is being restored.
+    pub(super) fn marker(&self) -> Option<&str> {
+        self.config.metadata.get(RESTORING).map(String::as_str)
+    }
+
+    fn in_cluster<'a>(&'a self, account: &'a JsAccount) -> Option<(&'a ClusterNode, &'a Assigned)> {
+        Some((account.jetstream.cluster_node()?, self.assigned.as_ref()?))
+    }
+
+    /// Returns `None` if the stream has no leader.
+    pub(super) async fn progress(&self, account: &JsAccount) -> Option<Progress> {
+        let Some((node, assigned)) = self.in_cluster(account) else {
+            return progress_of(&account.jetstream, &*account.stream(&self.config.name)?).await;
+        };
+        let group = assigned.group;
+        let replies = ask_each(node, &servers_of(node, assigned), &TierProgress { group }).await;
+        replies.into_iter().flatten().next()
+    }
+
+    /// Waits until the stream's leader has applied this config.
+    pub(super) async fn await_serving(&self, account: &JsAccount) -> Result<(), ApiError> {
+        if let Some((node, assigned)) = self.in_cluster(account) {
+            let assignments = node.assignments();
+            assignments
+                .info_after_change(assigned.group, StreamChange::Existing)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// The most replicas that a stream with `config` can have here.
+fn replicas_max(node: &ClusterNode, config: &StreamConfig) -> i64 {
+    let named = config
+        .placement
+        .as_ref()
+        .map(|placement| placement.cluster.clone());
+    let cluster = named.filter(|name| !name.is_empty());
+    let cluster = cluster.unwrap_or_else(|| node.meta.cluster_name());
+    // A member that is offline, or was never reached, still counts: an outage must not cost a stream its replicas.
+    let mut members = node.meta.status().members.all();
+    for peer in node.peers.all() {
+        if !peer.cluster.is_empty() && peer.cluster != cluster {
+            members.remove(&peer.id);
+        }
+    }
+    i64::try_from(members.len()).unwrap_or(i64::MAX).max(1)
+}
+
+/// Runs the checks of a new stream. Their corrections are dropped, since `config` has had them.
+fn check(account: &JsAccount, config: &StreamConfig, tier: &str) -> Result<(), ApiError> {
+    let mut checked = config.clone();
+    checked.metadata.remove(RESTORING);
+    checked.metadata.insert(TIER.into(), tier.into());
+    if checked.sealed {
+        // Sealing sets a policy that counters and schedules exclude.
+        (checked.discard, checked.discard_new_per_subject) = (Discard::Old, false);
+    }
+    let configs = account.configs();
+    if configs.get(&config.name).is_some() {
+        return Err(errors::STREAM_NAME_EXIST);
+    }
+    let has_room = |config: &StreamConfig| match account.jetstream.is_clustered() {
+        true => configs
+            .environment
+            .allowances
+            .check_reserved(config, configs.streams()),
+        false => account.check_resources(config),
+    };
+    check_restore(&config.name, &checked, &configs.context(false), has_room).map(drop)
+}
+
+/// Creates the incoming stream `config`, which is restored from `tier`. Must run in the account's API task.
+pub(super) async fn create(
+    account: Arc<JsAccount>,
+    mut config: StreamConfig,
+    tier: String,
+) -> Result<Existing, ApiError> {
+    let (node, name) = (account.jetstream.cluster_node(), config.name.clone());
+    let replicas = node.map_or(1, |node| replicas_max(node, &config));
+    let saved_replicas = config.num_replicas;
+    config.num_replicas = saved_replicas.min(replicas);
+    run_blocking(true, || check(&account, &config, &tier))?;
+    let account_name = &account.account.name;
+    if let Some(node) = node {
+        let needs = placement::reserving(&**node, account_name, &config);
+        let members = placement::choose_near(&**node, None, None, &needs).await?;
+        let created = incoming::created(&config).unwrap_or_default();
+        let entry = Entry::Create(Box::new(Assigned::new(account_name, created, config, &members)));
+        node.meta.commit(&entry, errors::STREAM_NAME_EXIST).await?;
+    } else {
+        account
+            .create_stream(config, "")
+            .await
+            .map_err(errors::stream_create)?;
+    }
+    tracing::info!("Restoring stream '{account_name} > {name}' from tier {tier:?}");
+    if replicas < saved_replicas {
+        tracing::warn!(
+            "Stream '{account_name} > {name}' had {saved_replicas} replicas, and gets {replicas}: there are no more servers"
+        );
+    }
+    account.announce_stream(&name, "CREATED", "create");
+    Existing::find(&account, &name).ok_or(errors::STREAM_NOT_FOUND)
+}
+
+/// Opens the stream that was found `filled`, unless it has changed since. Must run in the account's API task.
+pub(super) async fn open(account: Arc<JsAccount>, filled: Existing) -> Result<(), ApiError> {
+    let name = &filled.config.name;
+    let is_unchanged = |current: &Existing| match (&current.assigned, &filled.assigned) {
+        (Some(current), Some(filled)) => (current.group, current.version) == (filled.group, filled.version),
+        _ => Arc::ptr_eq(&current.config, &filled.config),
+    };
+    if !Existing::find(&account, name).is_some_and(|current| is_unchanged(&current)) {
+        return Ok(());
+    }
+    let mut config = StreamConfig::clone(&filled.config);
+    config
+        .metadata
+        .retain(|key, _| key != INCOMING && key != RESTORING);
+    if let Some((node, assigned)) = filled.in_cluster(&account) {
+        let entry = Entry::Configure {
+            group: assigned.group,
+            seen: assigned.version,
+            config: Box::new(config),
+        };
+        node.meta.commit(&entry, errors::CLUSTER_NOT_AVAIL).await?;
+    } else {
+        let stream = account.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        account.update_stream(&stream, config, true).await?;
+    }
+    tracing::info!(
+        "Restored stream '{} > {name}' from its tier",
+        account.account.name
+    );
+    account.announce_stream(name, "UPDATED", "modify");
+    Ok(())
+}

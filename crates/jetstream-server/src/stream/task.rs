@@ -34,6 +34,7 @@ use std::time::Duration;
 use natterjack_broker::preempt;
 use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::no_responders;
+use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
@@ -246,13 +247,7 @@ impl StreamTask {
         let now = time::now();
         let mut published = 0;
         if self.version_check_at.is_some_and(|at| at <= now.mono_ns) {
-            let has_older = !self
-                .cx
-                .outbox
-                .host
-                .all_have_level(natterjack_cluster::LEVEL_WORKERS);
-            self.cx.group.set_older_servers(has_older);
-            self.version_check_at = has_older.then(|| now.mono_ns.saturating_add(VERSION_CHECK_INTERVAL_NS));
+            self.check_versions(now);
         }
         let replicas = self.cx.group.stream().config().num_replicas;
         self.cx
@@ -320,6 +315,12 @@ impl StreamTask {
         }
         self.tiering.end_round(&mut self.cx);
         has_more || is_overloaded
+    }
+
+    fn check_versions(&mut self, now: Now) {
+        let has_older = !self.cx.outbox.host.all_have_level(LEVEL_WORKERS);
+        self.cx.group.set_older_servers(has_older);
+        self.version_check_at = has_older.then(|| now.mono_ns.saturating_add(VERSION_CHECK_INTERVAL_NS));
     }
 
     /// Processes the consumers that were created, updated, deleted or moved since the last call.

@@ -258,6 +258,35 @@ async fn checkpoints_with_bitmaps_of_deleted_messages_open_whole() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn offloaded_streams_open_whole_and_are_restored_from_their_objects() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let folder = stores().join("73ce9a63");
+    for has_store in [true, false] {
+        let mut server = Server::start().await?;
+        server.replace_store(&folder.join("tiered.tar.xz")).await?;
+        let store = server.dir().join("store");
+        let url = |tier| format!("\"file://{}/{tier}\"", store.display());
+        let (plain, sealed) = (url("plain"), url("sealed"));
+        let tiers = format!("plain {{ url: {plain} }}, sealed {{ url: {sealed}, key: secret }}");
+        server.reconfigure(&format!("jetstream {{ tiers {{ {tiers} }} }}"));
+        if !has_store {
+            std::fs::remove_dir_all(store.join("jetstream"))?;
+        }
+        server.restart().await?;
+        for tier in ["plain", "sealed"].into_iter().filter(|_| !has_store) {
+            let request = json!({ "tier": tier }).to_string();
+            let answer = api(&server.client().await?, "TIER.RESTORE", &request).await?;
+            assert!(answer["error"].is_null(), "{answer}");
+        }
+        check_all(&server, &folder.join("tiered.json")).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

@@ -33,7 +33,8 @@ pub(crate) fn parse<T: GoFields + Default>(value: &Value) -> Result<T, JsonError
 pub(crate) async fn request(api: &impl Api, call: &str, stream: &str, body: Value) -> Option<Value> {
     let call = format!("{call}.{stream}");
     let response = api.call(&call, &body).await?;
-    response["error"].is_null().then_some(response)
+    // The status of a tier has a text of that name.
+    (!response["error"].is_object()).then_some(response)
 }
 
 /// The info of the stream `name`, unless the name is invalid or the request fails.

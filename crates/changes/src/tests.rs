@@ -119,7 +119,7 @@ fn the_backup_goes_with_the_stream_or_its_tier() {
         assert!(edit(old, new).is_harmless(), "{old} to {new}");
     }
     for (state, effects) in [("ok", 1), ("fenced", 0)] {
-        let by_policy = Tiered(json!({"tier": "cold", "state": state}));
+        let by_policy = Tiered(json!({"tier": "cold", "state": state, "error": "why"}));
         assert_eq!(
             now(stream::edit(&by_policy, &info(&plain), &none)).effects.len(),
             effects

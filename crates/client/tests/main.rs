@@ -12,4 +12,5 @@ mod server;
 mod services;
 mod stores;
 mod support;
+mod tier;
 mod walks;

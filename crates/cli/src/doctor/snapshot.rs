@@ -33,6 +33,8 @@ const ACCOUNTS_MAX: u32 = 100_000;
 
 const NOT_ENABLED_FOR_ACCOUNT: u16 = 10039;
 const NOT_ENABLED: u16 = 10076;
+/// The response to `STREAM.TIER` for a stream without a tier.
+const NO_TIER: u16 = 10052;
 
 /// A part of the snapshot that checks depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,6 +177,7 @@ impl Snapshot {
                 Ok(response) => all.push((index, response)),
                 // An ephemeral consumer can end at any time.
                 Err(error) if is_api_error(&error, CONSUMER_NOT_FOUND.err_code) => {}
+                Err(error) if source == Source::Tiers && is_api_error(&error, NO_TIER) => {}
                 Err(error) => {
                     failures += 1;
                     self.add_gap(

@@ -44,8 +44,7 @@ pub(crate) async fn lookup(session: &Session, call: &str) -> Option<Value> {
 /// The status of `stream`, if it is known to have a tier.
 pub(crate) async fn status(session: &Session, stream: &str) -> Option<TierStatus> {
     let response = lookup(session, &format!("{STREAM_TIER}.{stream}")).await?;
-    let status: TierStatus = from_value(&response).ok()?;
-    (!status.tier.is_empty()).then_some(status)
+    from_value(&response).ok()
 }
 
 async fn show(session: &Session) -> anyhow::Result<()> {
@@ -54,9 +53,6 @@ async fn show(session: &Session) -> anyhow::Result<()> {
     let mut response = session.api(&call, &Value::Null).await?;
     if session.args.is_on("drop-lost") {
         let status: TierStatus = from_value(&response)?;
-        if status.tier.is_empty() {
-            bail!("stream {name} has no tier");
-        }
         preview::confirm(
             session,
             &format!("drop what stream {name} has lost"),
@@ -70,9 +66,6 @@ async fn show(session: &Session) -> anyhow::Result<()> {
             fields.shift_remove("type");
         }
         return session.out.json(&response);
-    }
-    if status.tier.is_empty() {
-        return Ok(outln!(session, "Stream {name} has no tier")?);
     }
     let mut sheet = Sheet::new(format!("Tier of Stream {name}"));
     rows(&mut sheet, &status);

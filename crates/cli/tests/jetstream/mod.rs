@@ -7,3 +7,4 @@ mod moving;
 mod ordering;
 mod previews;
 mod streams;
+mod tiers;

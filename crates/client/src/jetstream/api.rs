@@ -26,7 +26,10 @@ impl<T: GoFields> GoFields for Response<T> {
 
     fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool {
         if name == "error" {
-            self.error.decode(json, cx);
+            // The status of a tier has a text of that name.
+            if !(matches!(json, Json::Text { .. }) && self.value.decode_field(name, json, cx)) {
+                self.error.decode(json, cx);
+            }
             return true;
         }
         self.value.decode_field(name, json, cx)

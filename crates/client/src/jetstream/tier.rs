@@ -14,10 +14,10 @@ use super::api::validate_name;
 use super::error::{CallError, ListTierError, RestoreFromTierError, TierStatusError};
 
 impl JetStream {
-    /// Returns how far `stream` is saved. [`TierStatus::tier`] is empty if it has no tier.
+    /// Returns how far `stream` is saved.
     ///
     /// # Errors
-    /// [`TierStatusError`].
+    /// [`TierStatusError`]; `err_code` 10052 if it has no tier.
     pub async fn tier_status(&self, stream: &str) -> Result<TierStatus, TierStatusError> {
         Ok(self.stream_tier(stream, false).await?)
     }

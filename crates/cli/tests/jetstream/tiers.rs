@@ -1,0 +1,159 @@
+//! Tiered storage, with a folder as the bucket.
+
+use std::path::Path;
+
+use super::ordering::{assert_has, wait_until};
+use crate::support::Server;
+use crate::tool::{fails, json, ok, run};
+
+fn server(bucket: &Path) -> Server {
+    let tier = format!(r#"url: "file://{}", upload_interval: "100ms""#, bucket.display());
+    Server::configured(&format!(
+        "jetstream {{ tiers {{ cold {{ {tier} }} }} }}\nstream_policies: [{{ stream: \"P*\", tier: cold }}]"
+    ))
+}
+
+fn wait_for(server: &Server, stream: &str, field: &str, value: u64) {
+    wait_until(&format!("{field} of {stream}"), || {
+        json(server, &format!("str tier {stream} -j"))[field] == value
+    });
+}
+
+#[test]
+fn streams_are_saved_listed_and_restored() {
+    let bucket = tempfile::tempdir().unwrap();
+    let old = server(bucket.path());
+    ok(
+        &old,
+        "str add S --subjects s --tier cold --local-bytes 64k --defaults",
+    );
+    ok(&old, "kv add B --tier cold");
+    ok(&old, "pub -J s x --count 3");
+    ok(&old, "kv put B key value");
+    ok(&old, "str edit S --metadata team=shop --local-age 1w");
+    wait_for(&old, "S", "local_age_limit", 7 * 86_400 * 1_000_000_000);
+    wait_for(&old, "S", "saved_seq", 3);
+    wait_for(&old, "KV_B", "saved_seq", 1);
+    assert_has(
+        &ok(&old, "str info S"),
+        &["Tier: cold", "Saved Sequence: 3", "Local Size Limit: 64 KiB"],
+    );
+    drop(old);
+
+    let new = server(bucket.path());
+    let saved = json(&new, "tier ls cold -j");
+    assert_eq!(
+        (&saved[1]["stream"], &saved[1]["saved_seq"]),
+        (&"S".into(), &3.into())
+    );
+    assert_has(&fails(&new, "tier restore cold ''"), &["the stream is empty"]);
+    assert_has(&fails(&new, "tier restore warm"), &["warm"]);
+    let restored = ok(
+        &new,
+        &format!("tier restore cold S --id {}", saved[1]["id"].as_str().unwrap()),
+    );
+    assert!(
+        restored.contains(" S ") && !restored.contains("KV_B"),
+        "{restored}"
+    );
+    assert_eq!(json(&new, "str state S -j")["state"]["messages"], 3);
+    ok(&new, "tier restore cold");
+    assert_eq!(ok(&new, "kv get B key --raw"), "value");
+}
+
+#[test]
+fn losing_the_backup_needs_force() {
+    let bucket = tempfile::tempdir().unwrap();
+    let server = server(bucket.path());
+    ok(&server, "str add POLICED --subjects p --defaults");
+    ok(&server, "obj add O --tier cold --local-age 1h");
+    ok(&server, "pub -J p x");
+    wait_for(&server, "POLICED", "saved_seq", 1);
+    for line in [
+        "str rm POLICED",
+        "str edit POLICED --tier none",
+        "obj edit O --tier none",
+        "obj del O",
+    ] {
+        assert_has(&fails(&server, line), &["backup in the tier cold", "add --force"]);
+    }
+    assert_has(
+        &fails(&server, "obj edit O --tier '' -f"),
+        &["--tier: expected a value"],
+    );
+    ok(&server, "obj edit O --tier none -f");
+    wait_until("no tier", || {
+        run(&server, "str tier OBJ_O").err.contains("has no tier")
+    });
+}
+
+#[test]
+fn an_unreachable_message_is_not_taken_for_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bucket, away, file) = (
+        dir.path().join("bucket"),
+        dir.path().join("away"),
+        dir.path().join("file"),
+    );
+    let server = server(&bucket);
+    std::fs::write(&file, "content").unwrap();
+    ok(&server, "kv add B --tier cold --local-age 1ms");
+    ok(&server, "obj add O --tier cold --local-age 1ms");
+    ok(&server, "kv put B key value");
+    ok(&server, &format!("obj put O {} --name o", file.display()));
+    wait_for(&server, "KV_B", "first_local_seq", 2);
+    wait_for(&server, "OBJ_O", "first_local_seq", 3);
+    std::fs::rename(&bucket, &away).unwrap();
+    let get_object = format!("obj get O o -f -O {}", file.display());
+    let lines = [
+        "kv get B key",
+        "kv history B key",
+        "kv ls B",
+        "obj ls O",
+        &get_object,
+        "str get KV_B 1",
+        "str view KV_B",
+    ];
+    std::thread::scope(|scope| {
+        for line in lines {
+            let server = &server;
+            scope.spawn(move || {
+                assert_has(
+                    &fails(server, &format!("{line} --timeout 30s")),
+                    &["tier is unavailable"],
+                )
+            });
+        }
+    });
+    std::fs::rename(&away, &bucket).unwrap();
+    wait_until("the object", || run(&server, &get_object).code == 0);
+
+    let status = json(&server, "str tier KV_B -j");
+    let folder = bucket.join("$G/KV_B").join(status["id"].as_str().unwrap());
+    assert_has(
+        &fails(&server, "str tier KV_B --drop-lost"),
+        &["deletes 0 messages", "add --force"],
+    );
+    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        if entry.file_name() != "head" {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    ok(&server, "str tier KV_B --drop-lost -f");
+    assert_has(&fails(&server, "kv get B key"), &["key not found"]);
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn nats_server_is_not_given_a_tier_silently() {
+    let server = Server::nats_server("");
+    ok(&server, "str add S --subjects s --defaults");
+    for line in [
+        "str edit S --tier cold",
+        "kv add B --tier cold",
+        "str tier S",
+        "tier ls cold",
+    ] {
+        assert_has(&fails(&server, line), &["needs Natterjack"]);
+    }
+}

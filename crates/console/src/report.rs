@@ -56,8 +56,8 @@ report_types! {
         /// The latest clients to disconnect.
         pub closed_clients: Vec<Client>,
         pub links: Vec<Link>,
-/// Of the accounts whose session stream this server leads.
-pub mqtt: Vec<MqttEntry>,
+        /// Of the accounts whose session stream this server leads.
+        pub mqtt: Vec<MqttEntry>,
         pub slow: Slow,
         /// Absent in the reports of earlier versions.
         pub findings: Option<Vec<Finding>>,
@@ -111,6 +111,21 @@ pub mqtt: Vec<MqttEntry>,
         pub usage: Vec<Usage>,
         /// The listeners that have a certificate, each with its end of validity.
         pub certificates: Vec<(String, String)>,
+        pub tiers: Vec<TierRequests>,
+    }
+
+    /// A server's requests to one tier since it started.
+    pub struct TierRequests {
+        pub name: String,
+        pub gets: u64,
+        pub puts: u64,
+        pub deletes: u64,
+        pub lists: u64,
+        pub failures: u64,
+        pub bytes_up: u64,
+        pub bytes_down: u64,
+        /// The current size of its cache.
+        pub cache_bytes: u64,
     }
 
     /// The meta group as one member sees it.
@@ -160,7 +175,25 @@ pub mqtt: Vec<MqttEntry>,
         pub group: Group,
         /// The mirror and the sources; from the leader only.
         pub origins: Vec<Origin>,
+        /// From the leader only.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub tier: Option<Tier>,
         pub consumers: Vec<Consumer>,
+    }
+
+    /// From `STREAM.TIER`.
+    pub struct Tier {
+        pub tier: String,
+        pub state: String,
+        pub error: String,
+        pub activity: String,
+        pub saved_seq: u64,
+        pub saved_time: String,
+        pub unsaved_age: i64,
+        pub local_bytes: u64,
+        pub remote_bytes: u64,
+        pub pieces: u64,
+        pub lost: u64,
     }
 
     pub struct StreamState {

@@ -28,6 +28,7 @@ const REASONS = {
   paused: "paused",
   pinned: "pinned client is not pulling",
   request_refused: "pull requests refused",
+  tier: "waiting for the tier",
 };
 
 /** @param {string} reason */
@@ -43,6 +44,7 @@ const STATES = {
   degraded: ["replica offline", "warn"],
   delivering: ["delivering", "good"],
   failing: ["failing", "bad"],
+  fenced: ["fenced", "warn"],
   idle: ["up to date", "good"],
   leader: ["leader", "good"],
   near_limit: ["near its limit", "warn"],
@@ -56,6 +58,7 @@ const STATES = {
   refusing: ["refuses messages", "bad"],
   source_failing: ["source failing", "warn"],
   stalled: ["stalled", "warn"],
+  tier_failing: ["tier problem", "bad"],
   unhealthy: ["unhealthy", "bad"],
   unknown: ["unknown", "muted"],
   waiting: ["no leader", "warn"],

@@ -33,10 +33,20 @@
  * @property {string} state
  * @property {boolean} is_meta_leader
  * @property {{natterjack: string, git_commit: string, domain: string, health_error: string, start: string, mem: number, cpu: number,
- *   connections: number, subscriptions: number, certificates: [string, string][]} | null} info
+ *   connections: number, subscriptions: number, certificates: [string, string][], tiers: TierRequests[]} | null} info
  * @property {number | null} replicas
  * @property {number | null} in_rate
  * @property {number | null} out_rate
+ */
+
+/**
+ * @typedef {{name: string, gets: number, puts: number, deletes: number, lists: number, failures: number, bytes_up: number,
+ *   bytes_down: number, cache_bytes: number}} TierRequests A server's requests to one tier.
+ */
+
+/**
+ * @typedef {{tier: string, state: string, error: string, activity: string, saved_seq: number, saved_time: string, unsaved_age: number,
+ *   local_bytes: number, remote_bytes: number, pieces: number, lost: number}} Tier How far a stream is saved.
  */
 
 /**
@@ -83,6 +93,7 @@
  * @property {{messages: number, bytes: number, first_seq: number, last_seq: number, last_ts: string, num_subjects: number} | null} stored
  * @property {Replica[]} replicas
  * @property {{name: string, lag: number, error: {description: string} | null}[]} origins
+ * @property {Tier | null} tier
  * @property {boolean} [is_shadowed] Whether a request from this console could reach another stream of the same name.
  * @property {number} consumers
  * @property {number | null} rate

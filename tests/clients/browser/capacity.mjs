@@ -1,7 +1,10 @@
-// The console's pages of capacity, servers, accounts, clients and MQTT, and charts that are filled before a browser opens them.
+// The console's pages of capacity, servers, accounts, clients, MQTT and tiers, and charts that are filled before a browser opens them.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { promisify } from "node:util";
 import { jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { connect } from "@nats-io/transport-node";
@@ -85,6 +88,31 @@ const cases = {
       await close(page);
     } finally {
       await server.remove();
+    }
+  },
+
+  async shows_a_tier_and_its_requests() {
+    const bucket = await mkdtemp(join(tmpdir(), "bucket-"));
+    const server = new Server(`${CONFIG}jetstream { tiers { cold { url: "file://${bucket}", upload_interval: "100ms" } } }`);
+    try {
+      await server.start();
+      const nc = await connect({ servers: server.url });
+      await (await jetstreamManager(nc, API_OPTIONS)).streams.add({ name: "ORDERS", subjects: ["orders"], metadata: { "natterjack.tier": "cold" } });
+      await jetstream(nc, API_OPTIONS).publish("orders", "x");
+      await nc.close();
+      const page = await open(server, "#/streams");
+      await follow(page, "ORDERS");
+      await page.getByText("up to sequence 1,").waitFor();
+      await page.getByText(/ B in 1 piece/).waitFor();
+      await inspect(page, "tier");
+      await follow(page, "Servers");
+      await follow(page, "north");
+      await row(page, /^cold \d+ [1-9]/);
+      await inspect(page, "tier-requests");
+      await close(page);
+    } finally {
+      await server.remove();
+      await rm(bucket, { recursive: true });
     }
   },
 

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use natterjack_findings::rules;
+use natterjack_jsapi::extensions::tier;
 use serde::Serialize;
 
 use super::history::History;
 use super::servers::{ServerRow, ServerState, state_of};
 use super::site;
-use crate::report::{Assignment, Meta, Origin, Replica, Report, StreamConfig, StreamState};
+use crate::report::{Assignment, Meta, Origin, Replica, Report, StreamConfig, StreamState, Tier};
 use crate::table::{Cell, Column, Row};
 
 /// Lag in log entries up to which a follower counts as current. A busy leader is always a little ahead.
@@ -25,6 +26,8 @@ pub(crate) enum Health {
     Damaged,
     /// It has recently refused messages at a limit.
     Refusing,
+    /// Its tier fails, or it is fenced.
+    TierFailing,
     /// Only servers without a report could tell.
     Unknown,
     /// It has a leader, and a replica is offline.
@@ -43,6 +46,7 @@ impl From<Health> for &'static str {
             Health::NoLeader => "no_leader",
             Health::Damaged => "damaged",
             Health::Refusing => "refusing",
+            Health::TierFailing => "tier_failing",
             Health::Unknown => "unknown",
             Health::Degraded => "degraded",
             Health::Behind => "behind",
@@ -78,6 +82,7 @@ pub(crate) struct StreamRow {
     pub(crate) stored: Option<StreamState>,
     pub(super) replicas: Vec<ReplicaRow>,
     pub(super) origins: Vec<Origin>,
+    tier: Option<Tier>,
     pub(super) consumers: u64,
     /// Messages stored per second.
     pub(super) rate: Option<f64>,
@@ -255,6 +260,8 @@ fn health(row: &StreamRow, has_reports: bool, servers: &[ServerRow]) -> Health {
         }
     } else if row.stored.as_ref().is_some_and(|stored| stored.lost.is_some()) {
         Health::Damaged
+    } else if row.tier.as_ref().is_some_and(|status| status.state != tier::OK) {
+        Health::TierFailing
     } else if count("offline") > 0 {
         Health::Degraded
     } else if count("behind") > 0 {
@@ -295,6 +302,7 @@ pub(super) fn merge(sources: &Sources<'_>, servers: &[ServerRow]) -> StreamRow {
             .map(|name| sources.replica_row(name, leader, servers))
             .collect(),
         origins: best.map(|replica| replica.origins.clone()).unwrap_or_default(),
+        tier: best.and_then(|replica| replica.tier.clone()),
         consumers: best.map_or(0, |replica| replica.state.consumer_count),
         rate: None,
         history: History::default(),

@@ -11,7 +11,7 @@ import { topology } from "./topology.js";
 
 /** @typedef {(params: Record<string, string>) => import("../types.js").View} Page */
 
-const STREAM_STATES = ["offline", "no_leader", "damaged", "refusing", "unknown", "degraded", "behind", "source_failing", "ok"];
+const STREAM_STATES = ["offline", "no_leader", "damaged", "refusing", "tier_failing", "unknown", "degraded", "behind", "source_failing", "ok"];
 
 /**
  * The options of a table that is a page. Its search and position are kept in the address, for links and the Back button.

@@ -2,11 +2,24 @@
 
 import { chartTile, tile } from "../chart.js";
 import { CLIENTS, LINKS, buildOf, clientKey, linkKey, stateBadge } from "../columns.js";
-import { facts, h } from "../dom.js";
+import { facts, h, section } from "../dom.js";
 import { age, bytes, count, exact, localTime, rate, sentence } from "../format.js";
-import { table } from "../table.js";
+import { grid, table } from "../table.js";
 import { answerOf, stack } from "../views.js";
 import { usageTable } from "./capacity.js";
+
+/** @type {import("../table.js").Column<import("../types.js").TierRequests>[]} */
+const TIERS = [
+  { title: "Tier", cell: (t) => t.name },
+  { title: "Gets", number: true, cell: (t) => count(t.gets) },
+  { title: "Puts", number: true, cell: (t) => count(t.puts) },
+  { title: "Deletes", number: true, wide: true, cell: (t) => count(t.deletes) },
+  { title: "Lists", number: true, wide: true, cell: (t) => count(t.lists) },
+  { title: "Failed", number: true, cell: (t) => count(t.failures) },
+  { title: "Uploaded", number: true, wide: true, cell: (t) => bytes(t.bytes_up) },
+  { title: "Downloaded", number: true, wide: true, cell: (t) => bytes(t.bytes_down) },
+  { title: "Cache", number: true, wide: true, cell: (t) => bytes(t.cache_bytes) },
+];
 
 /** @param {{server: import("../types.js").Server, history: import("../types.js").History}} answer */
 function summary({ server, history }) {
@@ -30,6 +43,7 @@ function summary({ server, history }) {
       ["Subscriptions", info && exact(info.subscriptions)],
       ...certificates.map(([port, end]) => /** @type {[string, string]} */ ([`Certificate (${port})`, `expires ${localTime(end)}`])),
     ])),
+    info && info.tiers.length > 0 && section("Requests to tiers", grid({ caption: "Requests to tiers", columns: TIERS, key: (t) => t.name }, info.tiers)),
   ];
 }
 

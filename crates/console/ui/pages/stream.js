@@ -5,7 +5,7 @@ import { chartTile, tile } from "../chart.js";
 import { CONSUMERS, CONSUMER_STATES, consumerKey, stateBadge } from "../columns.js";
 import { alertBox, deletion } from "../dialogs.js";
 import { facts, field, h, input, section, update } from "../dom.js";
-import { UNKNOWN, bytes, count, duration, exact, rate } from "../format.js";
+import { UNKNOWN, ago, bytes, count, duration, exact, plural, rate, sentence } from "../format.js";
 import { formatted } from "../lib/json.js";
 import { access, action, afterLogin, call, editLink, outage } from "../login.js";
 import { grid, table } from "../table.js";
@@ -44,6 +44,19 @@ function configuration({ config, stored, origins }) {
     ["Copies from", origins.map(({ name, lag, error }) => `${name} (${error?.description ?? `${count(lag)} behind`})`).join(", ")],
   ]);
 }
+
+/** @param {import("../types.js").Tier} tier */
+const tierFacts = (tier) => facts([
+  ["Tier", tier.tier],
+  ["State", stateBadge(tier.state)],
+  ["Problem", sentence(tier.error)],
+  ["Activity", tier.activity],
+  ["Lost", tier.lost > 0 && plural(tier.lost, "message")],
+  ["Saved", ago(tier.saved_time) === UNKNOWN ? "not yet" : `up to sequence ${exact(tier.saved_seq)}, as of ${ago(tier.saved_time)}`],
+  ["Oldest unsaved change", tier.unsaved_age > 0 ? `${duration(tier.unsaved_age / 1e6)} ago` : "none"],
+  ["In the bucket", `${bytes(tier.remote_bytes)} in ${plural(tier.pieces, "piece")}`],
+  ["On the leader's disk", bytes(tier.local_bytes)],
+]);
 
 /** @type {Browser} */
 function wholeConfiguration(stream) {
@@ -105,7 +118,7 @@ function summary(stream, search) {
       update(tiles, tile("Messages", count(latest.stored?.messages), h("p", { class: "small muted" }, size)),
         chartTile("Write rate", history, 0, rate), chartTile("Delivery rate", history, 1, rate), chartTile("Consumer backlog", history, 2, count));
       update(details, section("Replicas", grid({ caption: "Replicas", columns: REPLICAS, key: (r) => r.server }, latest.replicas)),
-        section("Configuration", configuration(latest)));
+        section("Configuration", configuration(latest)), latest.tier && section("Tiered storage", tierFacts(latest.tier)));
       return consumers.refresh();
     },
   };

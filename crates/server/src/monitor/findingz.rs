@@ -223,6 +223,15 @@ async fn examine_led(node: Option<&ClusterNode>, stream: &Stream) -> Vec<Problem
         refusals: stream.activity.refusals(),
         now: clock::wall(),
     });
+    if stream.is_tiered() {
+        problems.extend(
+            stream
+                .tier_status(false)
+                .await
+                .iter()
+                .flat_map(findings::tier::examine),
+        );
+    }
     if let Some(node) = node.filter(|_| config.num_replicas > 1)
         && let Some(group) = node.local_replicas.group_of(stream)
     {

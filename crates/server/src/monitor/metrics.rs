@@ -7,6 +7,7 @@ mod findings;
 mod mqtt;
 mod streams;
 mod text;
+pub(super) mod tiers;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -62,6 +63,7 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
     put_process(&mut page, &server.broker);
     put_server(&mut page, &server.broker);
     mqtt::put(&mut page, server);
+    tiers::put(&mut page, server).await;
     findings::put(&mut page, server, consumers).await;
     if let Some(jetstream) = server.jetstream() {
         let availability = jetstream.availability();

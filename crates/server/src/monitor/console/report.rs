@@ -22,7 +22,7 @@ use natterjack_raft::member::{ServerId, server_key};
 use tokio::time::{Instant, timeout_at};
 
 use crate::monitor::query::Query;
-use crate::monitor::{findingz, healthz, json_page, slowz};
+use crate::monitor::{findingz, healthz, json_page, metrics, slowz};
 use crate::server::Server;
 
 /// How long the tasks of the local streams may take to answer. A hung disk must not hide the rest of the report.
@@ -41,6 +41,7 @@ pub(super) async fn build(server: &Server, wanted: &Wanted) -> Report {
         .and_then(|jetstream| jetstream.cluster_node())
         .map(Arc::as_ref);
     report.meta = node.map(|node| meta(node, wanted, wanted.collector == server.broker.id));
+    report.server.tiers = metrics::tiers::requests(server);
     let mut asking = Vec::<BoxFuture<'_, (Replica, bool)>>::new();
     for account in jetstream.iter().flat_map(|jetstream| jetstream.accounts()) {
         let (name, label) = (account.account.name.to_string(), account.account.tag());
@@ -193,7 +194,7 @@ fn replica(node: Option<&ClusterNode>, account: &str, stream: &Stream) -> Replic
     }
 }
 
-/// Adds the stream's origins and consumers. A follower lists only those that it serves, unless no leader will report.
+/// Adds the stream's origins, tier and consumers. A follower lists only those that it serves, unless no leader will report.
 async fn add_details(
     replica: &mut Replica,
     stream: &Stream,
@@ -205,6 +206,13 @@ async fn add_details(
     if replica.is_leader && (config.mirror.is_some() || !config.sources.is_empty()) {
         let (mirror, sources) = stream.source_infos().await;
         replica.origins = mirror.iter().chain(&sources).map(subset).collect();
+    }
+    if replica.is_leader && stream.is_tiered() {
+        let status = stream.tier_status(false).await;
+        replica.tier = status
+            .filter(|status| !status.tier.is_empty())
+            .as_ref()
+            .map(subset);
     }
     let leader = &replica.group.leader;
     if !replica.is_leader && !leader.is_empty() && !wanted.unreported.contains(leader) {

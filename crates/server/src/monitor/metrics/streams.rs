@@ -145,26 +145,28 @@ const DELAYED: &[Column<DelayedStatus>] = &[(
     |d| d.waiting,
 )];
 
-/// The streams with a replica on this server, and their labels.
-fn local_streams(jetstream: &JetStream) -> Vec<(Labels, Arc<Stream>)> {
+/// The `wanted` streams with a replica on this server, and their labels.
+pub(super) fn local_streams(
+    jetstream: &JetStream,
+    wanted: fn(&Stream) -> bool,
+) -> Vec<(Labels, Arc<Stream>)> {
     let mut all = Vec::new();
     for account in jetstream.accounts() {
         let labels = Labels::new(&[("account", &account.account.name)]);
-        let streams = account.streams().into_iter();
+        let streams = account.streams().into_iter().filter(|stream| wanted(stream));
         all.extend(streams.map(|stream| (labels.clone().with("stream", &stream.name), stream)));
     }
     all
 }
 
 pub(super) fn put_replicas(page: &mut Metrics, jetstream: &JetStream) {
-    let streams = local_streams(jetstream);
+    let streams = local_streams(jetstream, |_| true);
     let rows = streams.iter().map(|(labels, stream)| (labels.clone(), &**stream));
     page.table(REPLICA, &rows.collect::<Vec<_>>());
 }
 
 pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream, wanted: Consumers) {
-    let mut streams = local_streams(jetstream);
-    streams.retain(|(_, stream)| !stream.consumers.read().is_empty());
+    let streams = local_streams(jetstream, |stream| !stream.consumers.read().is_empty());
     // All streams are asked first, so that their tasks work at the same time.
     let replies: Vec<_> = streams
         .iter()

@@ -5,6 +5,7 @@ mod cluster;
 mod consumers;
 mod servers;
 mod streams;
+mod tiers;
 
 use std::time::Duration;
 
@@ -183,6 +184,7 @@ fn every_finding_is_caused_by_a_test() {
         include_str!("consumers.rs"),
         include_str!("servers.rs"),
         include_str!("streams.rs"),
+        include_str!("tiers.rs"),
     ]
     .concat();
     for rule in rules::ALL {

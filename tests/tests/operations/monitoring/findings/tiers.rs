@@ -1,0 +1,108 @@
+//! Findings about streams with a tier, and their metrics.
+
+use std::path::Path;
+
+use async_nats::Client;
+use natterjack_findings::rules;
+use natterjack_tests::{Outcome, Server, eventually, patient};
+use serde_json::{Value, json};
+
+use super::{LIMIT, add_stream, doctor, page, read, repeat, request, run, see, see_nothing, start_with};
+
+async fn start(bucket: &Path) -> Outcome<Server> {
+    let tier = format!(r#"url: "file://{}", upload_interval: "100ms""#, bucket.display());
+    start_with(
+        "jetstream: enabled",
+        &format!("jetstream {{ tiers {{ cold {{ {tier} }} }} }}"),
+    )
+    .await
+}
+
+/// Waits until the tier status of the stream S has `value` in `field`.
+async fn wait_for(client: &Client, field: &str, value: u64) -> Outcome<Value> {
+    eventually(&format!("{field} of {value}"), LIMIT, || async {
+        let status = patient::api(client, "STREAM.TIER.S", "").await?;
+        Ok((status[field] == value).then_some(status))
+    })
+    .await
+}
+
+#[test]
+fn a_bucket_is_away_and_then_taken_over() -> Outcome {
+    run(async {
+        let dir = tempfile::tempdir()?;
+        let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
+        let server = start(&bucket).await?;
+        let client = server.client().await?;
+        add_stream(&client, "S", json!({"metadata": {"natterjack.tier": "cold"}})).await?;
+        repeat(&server, "PUB S 1\r\nx\r\n", 3).await?;
+        wait_for(&client, "saved_seq", 3).await?;
+        see_nothing(&server).await?;
+        let (_, metrics) = page(&server, "/metrics?names=own").await?;
+        let saved = r#"natterjack_tier_saved_sequence{account="A",stream="S",tier="cold"} 3"#;
+        let puts = r#"natterjack_tier_requests_total{tier="cold",method="put"} "#;
+        let has_puts = |line: &str| line.strip_prefix(puts).is_some_and(|count| count != "0");
+        assert!(
+            metrics.contains(saved) && metrics.lines().any(has_puts),
+            "{metrics}"
+        );
+
+        std::fs::rename(&bucket, &away)?;
+        repeat(&server, "PUB S 1\r\nx\r\n", 1).await?;
+        see(&server, rules::TIER_FAILING, "S").await?;
+        see(&server, rules::TIER_UNSAVED, "S").await?;
+        let row = read(&server, "/ui/api/stream?account=A&name=S").await?;
+        assert_eq!(row["stream"]["state"], "tier_failing");
+        std::fs::rename(&away, &bucket)?;
+        see_nothing(&server).await?;
+
+        let successor = start(&bucket).await?;
+        request(
+            &successor.client().await?,
+            "TIER.RESTORE",
+            &json!({"tier": "cold"}),
+        )
+        .await?;
+        repeat(&server, "PUB S 1\r\nx\r\n", 1).await?;
+        see(&server, rules::TIER_FENCED, "S").await
+    })
+}
+
+#[test]
+fn offloaded_messages_are_lost() -> Outcome {
+    run(async {
+        let bucket = tempfile::tempdir()?;
+        let server = start(bucket.path()).await?;
+        let client = server.client().await?;
+        let metadata = json!({"natterjack.tier": "cold", "natterjack.local_age": "1ms"});
+        add_stream(&client, "S", json!({"metadata": metadata})).await?;
+        repeat(&server, "PUB S 1\r\nx\r\n", 3).await?;
+        let status = wait_for(&client, "first_local_seq", 4).await?;
+        let folder = bucket
+            .path()
+            .join("A/S")
+            .join(status["id"].as_str().ok_or("no id")?);
+        for entry in std::fs::read_dir(folder)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "piece") {
+                std::fs::remove_file(path)?;
+            }
+        }
+        // Only a read notices it.
+        repeat(
+            &server,
+            "PUB $JS.API.STREAM.MSG.GET.S nobody 9\r\n{\"seq\":1}\r\n",
+            1,
+        )
+        .await?;
+        wait_for(&client, "lost", 3).await?;
+        see(&server, rules::TIER_FAILING, "S").await?;
+        assert!(
+            doctor(&server, "app")
+                .await?
+                .stdout
+                .contains("has lost 3 messages")
+        );
+        Ok(())
+    })
+}

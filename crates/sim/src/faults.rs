@@ -167,12 +167,9 @@ pub(crate) async fn inject_faults(world: &World, operator: &mut Operator, time: 
         kinds.push(Fault::LongOutage);
     }
     if world.variant() == Variant::FullDisks {
-        kinds.extend([
-            Fault::FullDisk,
-            Fault::FullDisk,
-            Fault::FullDisk,
-            Fault::RefuseOpening,
-        ]);
+        kinds.extend([Fault::FullDisk, Fault::FullDisk, Fault::FullDisk]);
+        // The store would block the run for 5 s of real time on each packed segment, and then count it as damaged.
+        kinds.extend(world.tier().is_none().then_some(Fault::RefuseOpening));
     }
     // Damage is skipped unless the other servers are intact, so it needs more draws.
     if chance(25) {

@@ -369,7 +369,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     tiered(
         "tier-retired-early",
-        3000,
+        500,
         "a stream that leaves its tier does not wait for uploads that have timed out",
     ),
     tiered(

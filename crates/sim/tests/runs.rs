@@ -21,7 +21,7 @@ fn ordered_consumers_keep_their_order() {
 #[test]
 fn tiered_streams_lose_nothing() {
     let mut total = Coverage::default();
-    for seed in 0..12 {
+    for seed in 0..24 {
         let report = run_in(Mix::Tier, seed, Pace::Steady, false);
         assert_eq!(report.violation, None, "seed {seed}");
         total += report.tier;

@@ -34,7 +34,7 @@ enum Event {
     /// A server leads, follows and leads again, all during one of its requests.
     Bounce,
     ChangeLocalLimits,
-    /// The tier is set to `none`.
+    /// The tier is set to `none`, sometimes just after an upload has timed out.
     Leave,
     LowerMaxMsgs,
     RotateKey,
@@ -127,7 +127,13 @@ async fn cause(world: &World, tier: &SimTier, spec: &Spec, event: Event) -> Opti
         Event::ChangeLocalLimits => {
             update(world, spec, |config| configure(config, Some(tier.draw_limits())))?
         }
-        Event::Leave => update(world, spec, |config| configure(config, None))?,
+        Event::Leave => {
+            if chance(30) {
+                tier.objects.lock().faults.delays_piece = true;
+                await_upload(tier, spec).await;
+            }
+            update(world, spec, |config| configure(config, None))?;
+        }
         Event::LowerMaxMsgs => {
             let max_msgs = world
                 .checks()

@@ -23,6 +23,8 @@ pub(crate) struct Faults {
     pub(crate) cut_off: BTreeSet<ServerId>,
     /// Servers whose requests take long.
     pub(crate) slow: BTreeSet<ServerId>,
+    /// Whether the next upload of a piece times out, and takes effect as late as it can.
+    pub(crate) delays_piece: bool,
     /// Whether only pieces can be written.
     pub(crate) refuses_heads: bool,
     /// Keys of objects that are missing until the faults end.
@@ -67,6 +69,21 @@ impl SimBucket {
     }
 
     /// Sends a request, which takes effect even if its sender has stopped by then.
+    fn send<T: Send + 'static>(
+        &self,
+        latency: Duration,
+        effect: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (bucket, (sender, answer)) = (self.clone(), oneshot::channel());
+        self.tier.objects.lock().in_flight += 1;
+        spawn(async move {
+            sleep(latency).await;
+            bucket.tier.objects.lock().in_flight -= 1;
+            let _sender_stopped = sender.send(effect(&bucket));
+        });
+        answer
+    }
+
     async fn request<T: Send + 'static>(
         &self,
         effect: impl FnOnce(&Self) -> Result<T, BucketError> + Send + 'static,
@@ -83,14 +100,7 @@ impl SimBucket {
             sleep(ms(random(100))).await;
             return Err(timed_out());
         }
-        let (bucket, (sender, answer)) = (self.clone(), oneshot::channel());
-        let latency = self.latency(is_slow || times_out && chance(50));
-        self.tier.objects.lock().in_flight += 1;
-        spawn(async move {
-            sleep(latency).await;
-            bucket.tier.objects.lock().in_flight -= 1;
-            let _sender_stopped = sender.send(effect(&bucket));
-        });
+        let answer = self.send(self.latency(is_slow || times_out && chance(50)), effect);
         if times_out {
             sleep(ms(random(50))).await;
             return Err(timed_out());
@@ -154,6 +164,11 @@ impl Bucket for SimBucket {
     async fn put(&self, key: &str, content: Bytes, condition: Condition) -> Result<Version, BucketError> {
         let key = key.to_owned();
         self.tier.objects.lock().last_put.clone_from(&key);
+        if !key.ends_with("/head") && std::mem::take(&mut self.tier.objects.lock().faults.delays_piece) {
+            let latency = self.tier.delete_delay * 9 / 10;
+            drop(self.send(latency, move |bucket| bucket.write(&key, content, &condition)));
+            return Err(timed_out());
+        }
         self.request(move |bucket| bucket.write(&key, content, &condition))
             .await
     }

@@ -41,13 +41,13 @@ struct Arguments {
     /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen` and of a blocked key, and at most the keys of `shapes`.
     #[arg(long, default_value_t = 1_000_000)]
     subjects: usize,
-    /// Size of the `scale/…` scenarios, in per cent.
+    /// Size of the `scale/…` and `tier/…` scenarios, in per cent.
     #[arg(long, default_value_t = 100)]
     percent: usize,
     /// Write the figures here as well.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Prefixes of the cases to run; all but `scale/…` if none is given.
+    /// Prefixes of the cases to run; all but `scale/…` and `tier/…` if none is given.
     cases: Vec<String>,
 }
 
@@ -86,6 +86,7 @@ fn compare(scenario: &Scenario, ours: &Program, peer: Option<&Program>, argument
     let run = |program, mosquitto| {
         let mut run = Run {
             percent: arguments.percent,
+            ours: ours.clone(),
             peer: peer.cloned(),
             mosquitto,
             figures: Vec::new(),

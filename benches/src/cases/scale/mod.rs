@@ -1,10 +1,11 @@
-//! Scenarios with thousands of streams, large removals, overload, MQTT fleets and a migration. Each takes minutes, and yields several figures.
+//! Scenarios with thousands of streams, large removals, overload, MQTT fleets, a migration and tiers. Each takes minutes, and yields several figures.
 
 mod migrate;
 mod mqtt;
 mod overload;
 mod storage;
 mod streams;
+mod tier;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,10 +59,14 @@ const fn scenario(
     }
 }
 
-const fn migration(name: &'static str, is_replicated: bool) -> Scenario {
+const fn ours_only(
+    name: &'static str,
+    is_replicated: bool,
+    run: fn(Server, &mut Run) -> Result<()>,
+) -> Scenario {
     Scenario {
         is_ours_only: true,
-        ..scenario(name, is_replicated, migrate::from_peer)
+        ..scenario(name, is_replicated, run)
     }
 }
 
@@ -88,8 +93,12 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("scale/r3/starved", true, overload::starved),
     scenario("scale/r1/flood", false, overload::flood),
     scenario("scale/r3/flood", true, overload::flood),
-    migration("scale/r1/migrate", false),
-    migration("scale/r3/migrate", true),
+    ours_only("scale/r1/migrate", false, migrate::from_peer),
+    ours_only("scale/r3/migrate", true, migrate::from_peer),
+    ours_only("tier/r1/cold", false, tier::cold),
+    ours_only("tier/r3/replicate", true, tier::replicate),
+    ours_only("tier/r1/publish", false, tier::publishing),
+    ours_only("tier/r3/publish", true, tier::publishing),
     for_mqtt("scale/mqtt/r1/fleet", false, mqtt::fleet),
     for_mqtt("scale/mqtt/r3/fleet", true, mqtt::fleet),
     for_mqtt("scale/mqtt/r1/subscriptions", false, mqtt::subscriptions),
@@ -107,6 +116,8 @@ pub const SCENARIOS: &[Scenario] = &[
 pub struct Run {
     /// Streams, consumers and messages are this share of the full scenario's.
     pub percent: usize,
+    /// Our server.
+    pub ours: Program,
     /// The nats-server, if one was given.
     pub peer: Option<Program>,
     /// The mosquitto, if one was given.

@@ -121,6 +121,16 @@ pub(super) async fn create(cluster: &Cluster, local_bytes: u64) -> Outcome {
     Ok(())
 }
 
+async fn next_message(reader: &mut push::Ordered) -> Outcome<jetstream::Message> {
+    loop {
+        match reader.next().await.ok_or("the ordered consumer has ended")? {
+            // The client creates its consumer again by itself.
+            Err(error) if error.kind() == push::OrderedErrorKind::MissingHeartbeat => {}
+            message => return Ok(message?),
+        }
+    }
+}
+
 impl<'a> Application<'a> {
     pub(super) async fn connect(cluster: &Cluster, ledger: &'a Ledger) -> Outcome<Self> {
         let client = async_nats::connect(cluster.urls()).await?;
@@ -192,15 +202,7 @@ impl<'a> Application<'a> {
     /// Checks that `reader` delivers exactly `seqs` next.
     pub(super) async fn replay(&self, reader: &mut push::Ordered, seqs: RangeInclusive<u64>) -> Outcome {
         for seq in seqs {
-            let next = async {
-                loop {
-                    match reader.next().await.ok_or("the ordered consumer has ended")? {
-                        // The client creates its consumer again by itself.
-                        Err(error) if error.kind() == push::OrderedErrorKind::MissingHeartbeat => {}
-                        message => return Ok(message?),
-                    }
-                }
-            };
+            let next = next_message(reader);
             let message = within(&format!("the replay of {seq}"), RECOVERY_TIMEOUT, next).await?;
             let found = message.info()?.stream_sequence;
             if found != seq {

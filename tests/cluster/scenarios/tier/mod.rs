@@ -272,7 +272,7 @@ async fn watch_size(stores: Vec<PathBuf>, peaks: &[Cell<u64>; 2]) -> Infallible 
 async fn phases(cluster: &mut Cluster, bucket: &Bucket) -> Outcome<String> {
     let ledger = Ledger::default();
     cluster.start_all().await?;
-    let (state, refused) = write_and_replay(cluster, bucket, &ledger).await?;
+    let (state, refused) = Box::pin(write_and_replay(cluster, bucket, &ledger)).await?;
     swap_disks(cluster, "old", None)?;
     cluster.start_all().await?;
     let ((), seconds) = timed(restore(cluster)).await?;

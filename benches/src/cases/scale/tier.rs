@@ -295,24 +295,23 @@ fn disk_bytes(folder: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Offloads all messages, and restarts the server so that nothing of the load remains. Returns it with the least memory of
-/// these starts, and its disk space, in bytes.
-fn footprint(mut server: Server) -> Result<(Server, f64, f64)> {
+/// Restores the stream on an empty server, where all messages are cold and nothing of the load remains. Returns that server
+/// with its least memory after a restart, and its disk space, in bytes.
+fn footprint(server: Server, bucket: &Bucket, run: &Run) -> Result<(Server, f64, f64)> {
+    drop(server);
+    let mut server = bucket.empty_servers(run)?;
     let disk = |server: &Server| wide(disk_bytes(&server.folders()[0].join("store")));
-    let (update, config) = ("$JS.API.STREAM.UPDATE.COLD", config("COLD", 1, true));
-    connect(&server, "main")?.time(update, &config.replace(&LOCAL_BYTES.to_string(), "1"))?;
-    wait_until_quiet(|| -disk(&server), 1.0, Duration::from_secs(8), TIMEOUT);
+    connect(&server, "main")?.time("$JS.API.TIER.RESTORE", r#"{"tier":"cold"}"#)?;
+    wait_until_quiet(|| -disk(&server), 1.0, Duration::from_secs(6), TIMEOUT);
     let mut memory = f64::INFINITY;
     for _ in 0..ROUNDS {
         server.terminate()?;
         server = server.kill_and_start()?;
         await_offloaded(&mut connect(&server, "main")?, "COLD")?;
-        wait_until_quiet(|| server.cpu_us(), 20_000.0, Duration::from_secs(1), TIMEOUT / 60);
+        wait_until_quiet(|| server.cpu_us(), 20_000.0, Duration::from_secs(2), TIMEOUT / 60);
         memory = memory.min(server.private_mib() * 1_048_576.0);
     }
-    let (disk, mut client) = (disk(&server), connect(&server, "main")?);
-    client.time(update, &config)?;
-    await_offloaded(&mut client, "COLD")?;
+    let disk = disk(&server);
     Ok((server, memory, disk))
 }
 
@@ -323,7 +322,7 @@ pub(super) fn cold(server: Server, run: &mut Run) -> Result<()> {
     let mut client = create(&server, "COLD", 1, true)?;
     publish(&mut client, "COLD", base, 1024)?;
     await_offloaded(&mut client, "COLD")?;
-    let (server, memory, disk) = footprint(server)?;
+    let (server, memory, disk) = footprint(server, &bucket, run)?;
 
     let mut client = connect(&server, "main")?;
     bucket.take_traffic();
@@ -341,7 +340,7 @@ pub(super) fn cold(server: Server, run: &mut Run) -> Result<()> {
         format!("requests in {IDLE_TIME:?} of idling"),
         bucket.take_traffic().0,
     );
-    let (server, more_memory, more_disk) = footprint(server)?;
+    let (server, more_memory, more_disk) = footprint(server, &bucket, run)?;
     run.record("KiB of memory before", memory / 1024.0);
     run.record("KiB of memory after", more_memory / 1024.0);
     run.record(
@@ -388,7 +387,8 @@ fn record_transfer(
     name: &str,
     bucket: &Bucket,
     run: &mut Run,
-    (cold, replicas): (usize, usize),
+    cold: usize,
+    replicas: usize,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     bucket.take_traffic();
@@ -417,7 +417,7 @@ fn record_transfer(
 fn restore(bucket: &Bucket, run: &mut Run, cold: usize) -> Result<()> {
     let server = bucket.empty_servers(run)?;
     let mut client = connect(&server, "main")?;
-    record_transfer("restore", bucket, run, (cold, replicas(&server)), || {
+    record_transfer("restore", bucket, run, cold, replicas(&server), || {
         when_ready(&server, || {
             client
                 .time("$JS.API.TIER.RESTORE", r#"{"tier":"cold"}"#)
@@ -440,7 +440,7 @@ pub(super) fn replicate(server: Server, run: &mut Run) -> Result<()> {
     let cold = await_offloaded(&mut client, "COLD")?;
     wait_until_quiet(|| server.disk_bytes(), 1.0, Duration::from_secs(5), TIMEOUT / 10);
     run.record("cold GB", gigabytes(cold));
-    record_transfer("two new replicas", &bucket, run, (cold, 2), || {
+    record_transfer("two new replicas", &bucket, run, cold, 2, || {
         client.time("$JS.API.STREAM.UPDATE.COLD", &config("COLD", 3, true))?;
         let info = poll(&mut client, "STREAM.INFO.COLD", |info| {
             let group = &info["cluster"];

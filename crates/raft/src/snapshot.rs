@@ -154,7 +154,9 @@ pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
             bytes += packer.unpacked_bytes() - before;
             return ControlFlow::Continue(());
         }
-        chunk.runs.extend(stubs.take().map(run_of_stubs));
+        chunk
+            .runs
+            .extend(stubs.take().map(|(first, packer)| run_of_stubs(first, packer)));
         let before = batch.bytes();
         batch.push(&NewRecord {
             seq,
@@ -172,12 +174,14 @@ pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
     if !batch.is_empty() {
         chunk.runs.push(run(batch.finish()));
     }
-    chunk.runs.extend(stubs.map(run_of_stubs));
+    chunk
+        .runs
+        .extend(stubs.map(|(first, packer)| run_of_stubs(first, packer)));
     chunk
 }
 
 /// Earlier versions refuse such a run, since its count does not match.
-fn run_of_stubs((first, mut packer): (Seq, Packer)) -> Run {
+fn run_of_stubs(first: Seq, mut packer: Packer) -> Run {
     Run {
         first: first.0,
         count: 0,

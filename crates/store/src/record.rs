@@ -70,6 +70,11 @@ pub struct NewRecord<'a> {
     pub ttl_s: u32,
 }
 
+/// What offloading saves of the accounted size of a message with these lengths. A packed stub takes about 8 bytes.
+pub(crate) fn offloaded_bytes(subject: usize, body: usize) -> u64 {
+    accounted(Storage::File, subject, 0, body) - 8
+}
+
 const fn padded(len: usize) -> usize {
     len.next_multiple_of(ALIGN)
 }
@@ -227,10 +232,10 @@ impl<'a> RecordView<'a> {
         BodySize(len << 1 | u32::from(!self.headers().is_empty()))
     }
 
-    /// Size of the headers and payload that a stub stands for, bytes; 0 for a full message.
+    /// What a stub saves of its message's accounted size, bytes; 0 for a full message.
     pub(crate) fn offloaded_bytes(self) -> u64 {
         if self.is_stub() {
-            self.body_size().len() as u64
+            offloaded_bytes(self.subject().len(), self.body_size().len())
         } else {
             0
         }

@@ -247,7 +247,7 @@ pub trait MsgStore: Send + Debug {
     fn next_stub(&self, _from: Seq) -> Option<Seq> {
         None
     }
-    /// Like [`State::bytes`], without the headers and payloads that are offloaded. Takes constant time.
+    /// Like [`State::bytes`], with about 8 bytes for each offloaded message. Takes constant time.
     #[doc(hidden)]
     fn local_bytes(&self) -> u64 {
         self.state().bytes

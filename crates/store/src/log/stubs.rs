@@ -98,7 +98,7 @@ impl SeqRanges {
 pub(super) struct Stubs {
     /// Every live message in these ranges is a stub or damaged, and no other is a stub.
     pub(super) seqs: SeqRanges,
-    /// Headers and payloads that the live stubs stand for, bytes.
+    /// What the live stubs save of the accounted size, bytes.
     pub(super) bytes: u64,
     pub(super) source: Option<Arc<dyn ColdSource>>,
     /// Set once the source is gone for good: the stubs before this sequence are marked as damaged.

@@ -264,10 +264,13 @@ impl Run {
     /// Compares what the stream tells about its stubs with its records.
     fn check_stubs(&mut self) {
         let (mut from, mut offloaded) = (Seq::ZERO, 0);
-        for (seq, (_, payload)) in &self.model.messages {
+        for (seq, (subject, payload)) in &self.model.messages {
             if self.log.load(Seq(*seq)).unwrap().is_stub() {
                 assert_eq!(self.log.next_stub(from), Some(Seq(*seq)));
-                (from, offloaded) = (Seq(seq + 1), offloaded + payload.len() as u64);
+                (from, offloaded) = (
+                    Seq(seq + 1),
+                    offloaded + (22 + subject.len() + payload.len()) as u64,
+                );
             }
         }
         assert_eq!(self.log.next_stub(from), None);

@@ -245,7 +245,7 @@ impl Removal<'_> {
                 .seqs
                 .contains(Seq(segment.base.0.saturating_add(message.slot.into())))
             {
-                let offloaded = message.size.len() as u64;
+                let offloaded = crate::record::offloaded_bytes(subject.len(), message.size.len());
                 segment.offloaded_bytes = segment.offloaded_bytes.saturating_sub(offloaded);
                 log.stubs.bytes = log.stubs.bytes.saturating_sub(offloaded);
                 stride = stub_stride(subject.len()) as u64;

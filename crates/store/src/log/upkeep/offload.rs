@@ -2,7 +2,7 @@
 //! elsewhere. A segment that has only stubs then is [packed](crate::segment::packed).
 //!
 //! A sealed segment below the boundary is rewritten at once. The segment that contains the boundary is rewritten if that
-//! halves it, and the last one is sealed for it. Both wait a little, since a fast writer soon moves the boundary on.
+//! offloads half of its full messages, and the last one is sealed for it. Both wait a little, since a fast writer soon moves the boundary on.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -100,7 +100,11 @@ impl Converted {
             slots[slot] = if slot < offloaded || record.is_stub() {
                 Written::Stub {
                     stride: narrow(record::stub_stride(record.subject().len())),
-                    offloaded: narrow(record.body_size().len()),
+                    offloaded: u32::try_from(record::offloaded_bytes(
+                        record.subject().len(),
+                        record.body_size().len(),
+                    ))
+                    .unwrap_or(u32::MAX),
                 }
             } else {
                 has_full = true;
@@ -157,10 +161,9 @@ impl StreamLog {
         };
         let first = segment.slot(self.next_full(segment.base).filter(|seq| *seq < before)?)?;
         let offset = |from| (from..segment.slots).find_map(|slot| Some(segment.offset(slot)? as u64));
-        let as_stubs = |from| (kept - from - segment.deleted.count(from, kept)) as u64 * STUB_BYTES;
         let (start, end) = (offset(first)?, offset(kept)?);
-        let freed = end.saturating_sub(start + as_stubs(first));
-        (freed >= segment.len.saturating_sub(end) + as_stubs(0)).then_some(Gain::Halves)
+        // Even if the stubs are no smaller than the messages: only a sealed segment gets packed.
+        (end.saturating_sub(start) >= segment.len.saturating_sub(end)).then_some(Gain::Halves)
     }
 
     /// Whether the sealed `segment` should be rewritten with stubs now.

@@ -263,7 +263,7 @@ fn an_idle_stream_is_offloaded_completely_and_restored() {
                 (stream.log.state(), stream.log.first_local()),
                 (state, Seq(count + 1))
             );
-            assert!(stream.log.local_bytes() < 50 * count);
+            assert!(stream.log.local_bytes() <= 12 * count);
             let on_disk: usize = stream.files().iter().map(|(_, len)| len).sum();
             assert!((on_disk as u64) < 100 + 30 * count, "{:?}", stream.files());
             assert_eq!(stream.segments_contain(&subject(2)), key.is_none());

@@ -132,7 +132,8 @@ impl Allowances {
             return Ok(());
         }
         let reserved = |of: &StreamConfig, min: i64| {
-            i128::from(streams.reserved_bytes(of).max(min)).saturating_mul(i128::from(self.copies(of.num_replicas)))
+            i128::from(streams.reserved_bytes(of).max(min))
+                .saturating_mul(i128::from(self.copies(of.num_replicas)))
         };
         let reserved_by_others = self
             .others_in_tier(config, streams)

@@ -109,10 +109,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let storage_lines = storage_changes(&previous, &updated);
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
-    let (policies, tiers) = (updated.consumer_policies, updated.tiers);
-    let stream_policies = updated.stream_policies;
+    let (tiers, stream_policies) = (updated.tiers, updated.stream_policies);
     let (resolver, verify_rate) = (updated.operators.resolver, updated.store_verify_rate);
-    let (mqtt, updated) = (updated.mqtt, updated.options);
+    let (mqtt, policies, updated) = (updated.mqtt, updated.consumer_policies, updated.options);
     let mut lines = changes(&previous.options, &updated).map_err(unsupported)?;
     operator::check_reload(broker, trust.as_deref(), resolver.as_ref()).map_err(unsupported)?;
     lines.extend(previous.mqtt.changes(&mqtt).map_err(unsupported)?);

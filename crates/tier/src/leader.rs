@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use natterjack_jsapi::extensions::incoming::is_incoming;
-use natterjack_jsapi::extensions::tier::{RESTORING, TierSettings};
+use natterjack_jsapi::extensions::tier::{RESTORING, TIER, TierSettings};
 use natterjack_store::seeded;
 
 use self::losses::Losses;
@@ -53,9 +53,15 @@ async fn view(host: &impl Host) -> Result<Option<View>, Error> {
     let view = move |stream: &mut dyn Stream, _| {
         let (config, manifest) = (stream.config(), stream.manifest().cloned());
         let current = manifest.as_ref().map(|manifest| manifest.settings());
+        let current = current.unwrap_or_default();
+        let mut wanted = TierSettings::effective(config, &account, &policies, &current);
+        // Changing tiers deletes the backup before there is a new one, so no policy may do that.
+        if current.tier.is_some() && !config.metadata.contains_key(TIER) {
+            wanted.tier = current.tier;
+        }
         stream.leads().then(|| View {
             name: config.name.clone(),
-            wanted: TierSettings::effective(config, &account, &policies, &current.unwrap_or_default()),
+            wanted,
             restoring: config
                 .metadata
                 .get(RESTORING)
@@ -179,19 +185,15 @@ impl Leader {
                 .then(|| since.unwrap_or_else(|| host.now().mono_ns));
         }
         let recheck = self.losses.check(host, &tier, manifest, gives_up).await?;
+        self.session
+            .iter_mut()
+            .for_each(|session| session.may_start_over |= gives_up);
         let saving = if may_write {
             self.save(host, &tier, view, manifest).await
         } else {
             Ok(IDLE)
         };
-        // Lost messages are the more specific cause of a failure.
-        let wait = saving.and_then(|wait| self.losses.error().map_or(Ok(wait), Err));
-        let wait = wait.map_err(|error| {
-            self.losses
-                .error()
-                .filter(|_| error == Error::NoHead)
-                .unwrap_or(error)
-        })?;
+        let wait = saving.and_then(|wait| self.losses.error().map_or(Ok(wait), Err))?;
         Ok(wait
             .min(recheck)
             .min(if is_leaving { LEAVING_POLL_INTERVAL } else { IDLE }))
@@ -220,6 +222,7 @@ impl Leader {
                 .map(|_| Duration::ZERO);
         }
         session.take_head(host, tier, manifest).await?;
+        session.may_start_over = false;
         let now = host.now();
         let since = host.shared().0.lock().unsaved_since;
         let due_ns = since.map_or(u64::MAX, |mono_ns| {

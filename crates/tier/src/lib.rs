@@ -45,9 +45,15 @@ pub enum Error {
     CorruptHead,
     #[error("the stream's head is missing from the bucket")]
     NoHead,
+    #[error(
+        "the stream's folder in the bucket is empty. Check the tier's url and endpoint; only if the objects are gone for good, drop what is lost"
+    )]
+    EmptyFolder,
     /// The replica no longer leads, or a proposal has an unknown outcome.
     #[error("the stream's log has not accepted an entry")]
     Interrupted,
+    #[error("the account has reached the tier's max_account_bytes of {0}")]
+    Quota(u64),
     #[error("{0}")]
     Other(String),
 }
@@ -101,6 +107,7 @@ async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
 
 /// Runs the tier of one replica until the future is dropped, which is safe at any point.
 pub async fn run(host: &impl Host) {
+    host.shared().0.lock().uploads.clear();
     join(
         repeat(host, leader::Leader::default()),
         repeat(host, local::Local::default()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
-use natterjack_jetstream::stream::config::tier::check_not_restoring;
+use natterjack_jetstream::stream::config::tier::{check_complete, check_not_restoring};
 use natterjack_jsapi::extensions::tier::STREAM_TIER;
 use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 use natterjack_net::spawn::run_blocking;
@@ -71,6 +71,14 @@ impl StreamApiRequest {
     /// Handles the call, in `run_blocking` if it may be slow.
     pub(crate) fn handle(self, call: StreamCall, task: &mut StreamTask) {
         if let Err(error) = self.request.check_deadline(&self.account) {
+            return self.refuse(&mut task.cx, error);
+        }
+        // "Not found" would be wrong for what the restore has not reached.
+        if !matches!(
+            call,
+            StreamCall::Info | StreamCall::Purge | StreamCall::DeleteMessage
+        ) && let Err(error) = check_complete(task.cx.group.stream().config())
+        {
             return self.refuse(&mut task.cx, error);
         }
         if matches!(call, StreamCall::Purge | StreamCall::DeleteMessage)

@@ -159,9 +159,7 @@ impl Host for TierHost {
         };
         let used = peers::account_bytes(&*self.jetstream()?, self.account(), tier).await;
         if used.saturating_add(bytes) > max {
-            return Err(Error::Other(format!(
-                "the account has reached the tier's max_account_bytes of {max}"
-            )));
+            return Err(Error::Quota(max));
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ pub(crate) const CONSUMER_DELETED: &str = "409 Consumer Deleted";
 
 /// All consumers of one stream.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Consumers {
     names: Arc<Names>,
     /// The consumers by id. Ids are not reused, so there are far more of them than consumers.

@@ -120,6 +120,7 @@ impl StreamGroup {
         now: Now,
         fx: &dyn Effects,
     ) -> Result<Admitted, ApiError> {
+        crate::stream::config::tier::check_complete(self.stream.config())?;
         let CreateRequest {
             mut config,
             action,

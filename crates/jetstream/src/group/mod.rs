@@ -32,16 +32,15 @@ mod readers;
 mod replica;
 mod rollback;
 mod settings;
-mod tier;
 mod unlogged;
 mod upstream;
 mod views;
 
 pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
+pub use backup::tier::TierSignal;
 pub use backup::{FillWait, pack_messages, try_pack_messages};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
-pub use tier::TierSignal;
 pub use views::ConsumerView;
 
 use std::collections::VecDeque;
@@ -50,6 +49,7 @@ use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{GoTime, versioning};
 use natterjack_store::{BatchBuilder, Committed, EntryBody, LogIndex, MsgStore, Seq};
 
+use self::backup::tier::Tiering;
 use crate::batching::BatchLimits;
 use crate::clock::Now;
 use crate::command::Command;
@@ -195,7 +195,7 @@ pub struct StreamGroup {
     /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
     interest_proposals: usize,
     readers: readers::PendingReaders,
-    tiering: tier::Tiering,
+    tiering: Tiering,
     /// For an incoming stream, the leading parts of the next message's payload.
     payload_parts: Vec<u8>,
     /// Replication state, if the stream has other replicas.
@@ -264,7 +264,7 @@ impl StreamGroup {
             retry_barriers: Vec::new(),
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
-            tiering: tier::Tiering::default(),
+            tiering: Tiering::default(),
             payload_parts: Vec::new(),
             replica: None,
         }

@@ -16,6 +16,7 @@ use natterjack_findings::{self as findings, Finding, Problem, Subject, rules};
 use natterjack_jetstream_server::stream::Stream;
 use natterjack_jetstream_server::{Availability, ClusterNode, JetStream, StreamAvailability};
 use natterjack_jsapi::cluster::{ClusterInfo, GroupInfo};
+use natterjack_jsapi::extensions::tier::FAILING;
 use natterjack_net::clock;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
@@ -200,6 +201,18 @@ async fn examine_stream(
                 .await
                 .into_iter()
                 .map(|problem| problem.of(&subject)),
+        );
+    } else if stream.is_tiered() {
+        // A follower offloads and reads with its own settings.
+        let status = stream
+            .tier_status(false)
+            .await
+            .filter(|status| status.state == FAILING);
+        found.extend(
+            status
+                .iter()
+                .flat_map(findings::tier::examine)
+                .map(on_this_server),
         );
     }
     if !stream.consumers.read().is_empty() {

@@ -161,14 +161,12 @@ async fn fill<H: Host>(
             );
             return Err(Error::Other(text));
         }
-        {
-            let mut progress = host.shared().0.lock();
-            (progress.saving_error, progress.lost) = (None, 0);
-        }
         messages.retain(|message| {
             message.seq() > after && count_within(live, &(message.seq()..message.seq().next())) > 0
         });
         after = append(host, after, messages).await?;
+        let mut progress = host.shared().0.lock();
+        (progress.saving_error, progress.lost) = (None, 0);
     }
     Ok(after)
 }

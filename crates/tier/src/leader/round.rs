@@ -58,9 +58,6 @@ pub(super) async fn run<H: Host>(
         session,
         pinned,
     };
-    while round.manifest.uploaded_seq < round.pinned.state.last_seq {
-        round.add(losses).await?;
-    }
     let live = host.compute(|| {
         round
             .pinned
@@ -70,6 +67,21 @@ pub(super) async fn run<H: Host>(
     let (ranges, has_more) = plan(&manifest.pieces, &live, round.key.is_some(), |piece| {
         losses.is_broken(piece)
     });
+    while round.manifest.uploaded_seq < round.pinned.state.last_seq {
+        let added = round.add(losses).await;
+        if let Err(Error::Quota(_)) = added {
+            // Giving up pieces is the only way back below the quota. They stay in the bucket until the next head.
+            let is_sparse = |piece: &Piece| count_within(&live, &piece.seqs()) * 2 < piece.messages.into();
+            for piece in manifest
+                .pieces
+                .iter()
+                .filter(|piece| is_sparse(piece) && !losses.blocks(piece))
+            {
+                round.replace(std::slice::from_ref(piece), &live).await?;
+            }
+        }
+        added?;
+    }
     round.session.has_skipped = false;
     for range in ranges {
         let old = &manifest.pieces[range];

@@ -25,6 +25,8 @@ pub(super) struct Session {
     pub(super) name: String,
     /// The version of the head, while it is known to name this writer.
     version: Option<Version>,
+    /// Whether the operator has accepted that the stream's folder is gone.
+    pub(super) may_start_over: bool,
     /// What the last head of this writer covers.
     pub(super) saved: Option<Applied>,
     /// Whether the last round could not rewrite a piece, since that was broken.
@@ -62,6 +64,7 @@ impl Session {
             writer,
             name: name.to_owned(),
             version: None,
+            may_start_over: false,
             saved: None,
             has_skipped: false,
             // By then the uploads of earlier writers have ended.
@@ -133,7 +136,7 @@ impl Session {
         manifest: &Manifest,
     ) -> Result<Head, Error> {
         if manifest.saved.time_ns != 0 {
-            // The tier may name the wrong bucket. Unless that is certain to lose nothing, leave everything as it is.
+            // The tier may name the wrong bucket. Saving there would make the pieces in the right one garbage.
             let objects: BTreeSet<String> = tier
                 .bucket
                 .list(&manifest.folder)
@@ -145,10 +148,8 @@ impl Session {
             missing.retain(|name| !objects.contains(name));
             let is_empty = missing.len() == manifest.pieces.len();
             host.shared().0.lock().suspects.extend(missing);
-            let has_stubs =
-                host.with(|stream, _| stream.store().first_local() > stream.store().state().first_seq);
-            if is_empty && has_stubs.await != Some(false) {
-                return Err(Error::NoHead);
+            if is_empty && !self.may_start_over {
+                return Err(Error::EmptyFolder);
             }
             self.saved = None;
         }

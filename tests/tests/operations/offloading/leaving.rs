@@ -31,6 +31,61 @@ async fn erasing_and_purging_reach_the_bucket() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_purge_brings_an_account_back_below_its_quota() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("max_account_bytes: 100KB")).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .configure("CREATE", json!({ "natterjack.tier": "cold" }))
+        .await?;
+    stream.publish(1..=90).await?;
+    stream.until("saving", |status| status["saved_seq"] == 90).await?;
+    let mut last = 90;
+    while stream
+        .until("a result", |status| {
+            status["saved_seq"] == last || status["state"] == "failing"
+        })
+        .await?["state"]
+        == "ok"
+    {
+        stream.publish(last + 1..=last + 10).await?;
+        last += 10;
+    }
+    stream.api("STREAM.PURGE.S", json!({ "keep": 10 })).await?;
+    stream
+        .until("saving", |status| {
+            status["state"] == "ok" && status["saved_seq"] == last
+        })
+        .await?;
+    eventually("the deletion", LIMIT, || async {
+        Ok((!bucket.shows(1)?).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_policy_does_not_take_a_stream_from_its_tier() -> Outcome {
+    let (bucket, other) = (Bucket::new()?, Bucket::new()?);
+    let tiers = bucket.config("").replacen(
+        "tiers {",
+        &format!("tiers {{ other {{ url: \"file://{}\" }},", other.root().display()),
+        1,
+    );
+    let config = |policy| format!("{tiers}stream_policies: [{{ {policy} }}]");
+    let mut server = Server::with_config(&config("tier: cold")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.configure("CREATE", json!({})).await?;
+    stream.publish(1..=5).await?;
+    stream.until("saving", |status| status["saved_seq"] == 5).await?;
+    server.reload(&config("tier: other, local_bytes: 1")).await?;
+    let status = stream
+        .until("the new limit", |status| status["local_bytes_limit"] == 1)
+        .await?;
+    assert_eq!(status["tier"], "cold");
+    Ok(())
+}
+
+#[tokio::test]
 async fn every_replica_downloads_the_stream_before_its_objects_go() -> Outcome {
     let bucket = Bucket::new()?;
     let mut servers = cluster(3, &bucket.config("")).await?;

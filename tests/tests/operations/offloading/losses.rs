@@ -18,7 +18,7 @@ async fn a_missing_piece_is_uploaded_again_from_the_disk() -> Outcome {
     stream.publish(1..=20).await?;
     stream.until("saving", |status| status["saved_seq"] == 20).await?;
     server.kill().await?;
-    std::fs::remove_dir_all(bucket.root().join("$G"))?;
+    bucket.pieces()?.iter().try_for_each(std::fs::remove_file)?;
     server.restart().await?;
     eventually("the upload", LIMIT, || async {
         Ok((bucket.shows(1).unwrap_or(false) && bucket.shows(20)?).then_some(()))
@@ -57,6 +57,40 @@ async fn offloaded_messages_without_their_piece_are_reported_until_they_are_drop
         .until("recovery", |status| status["state"] == "ok")
         .await
         .map(drop)
+}
+
+#[tokio::test]
+async fn a_wrong_url_is_not_written_to_until_the_operator_starts_over() -> Outcome {
+    let (bucket, wrong) = (Bucket::new()?, Bucket::new()?);
+    std::fs::create_dir_all(wrong.root().join("other"))?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .configure("CREATE", json!({ "natterjack.tier": "cold" }))
+        .await?;
+    stream.publish(1..=20).await?;
+    stream.until("saving", |status| status["saved_seq"] == 20).await?;
+    let is_refused = |status: &serde_json::Value| {
+        status["error"]
+            .as_str()
+            .is_some_and(|error| error.contains("url"))
+    };
+    server.reload(&wrong.config("")).await?;
+    stream.until("the refusal", is_refused).await?;
+    stream.publish(21..=30).await?;
+    assert!(wrong.pieces().is_err());
+    server.reload(&bucket.config("")).await?;
+    stream.until("saving", |status| status["saved_seq"] == 30).await?;
+    assert!(bucket.shows(1)? && bucket.shows(30)?);
+
+    server.reload(&wrong.config("")).await?;
+    stream.until("the refusal", is_refused).await?;
+    stream.api("STREAM.TIER.S", json!({ "drop_lost": true })).await?;
+    eventually("a new copy", LIMIT, || async {
+        Ok(wrong.shows(1).is_ok_and(|shows| shows).then_some(()))
+    })
+    .await?;
+    stream.expect(1..=30).await
 }
 
 #[tokio::test]

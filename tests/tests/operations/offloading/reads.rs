@@ -52,6 +52,28 @@ async fn an_outage_delays_cold_readers_and_nobody_else() -> Outcome {
 }
 
 #[tokio::test]
+async fn small_messages_outgrow_the_storage_limit() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("").replacen('{', "{ max_file_store: 100KB,", 1)).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .configure(
+            "CREATE",
+            json!({ "natterjack.tier": "cold", "natterjack.local_bytes": "4KB" }),
+        )
+        .await?;
+    for round in 1..=4 {
+        natterjack_tests::fill(&server.jetstream().await?, "s.a.long.subject", 1..=1000).await?;
+        stream
+            .until("offloading", |status| {
+                status["local_bytes"].as_u64() < Some(round * 8000 + 10_000)
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn mirrors_and_backups_get_offloaded_messages() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("")).await?;
@@ -135,4 +157,42 @@ async fn a_read_only_drill_changes_nothing() -> Outcome {
     stream.publish(51..=60).await?;
     assert_eq!(stream.until_offloaded(60).await?["state"], "ok");
     stream.expect(1..=60).await
+}
+
+#[tokio::test]
+async fn a_partly_restored_stream_denies_nothing() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=20).await?;
+    stream.until_offloaded(20).await?;
+    server.kill().await?;
+    let (piece, away) = (bucket.pieces()?.remove(0), bucket.root().join("away"));
+    std::fs::rename(&piece, &away)?;
+
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .client
+        .publish("$JS.API.TIER.RESTORE", r#"{"tier":"cold"}"#.into())
+        .await?;
+    stream
+        .until("the missing piece", |status| status["state"] == "failing")
+        .await?;
+    assert_eq!(stream.get(1).await?["error"]["err_code"], 10008);
+    for (call, body) in [
+        ("INFO", ""),
+        ("CREATE", r#"{"stream_name":"S","config":{"durable_name":"C"}}"#),
+    ] {
+        let answer = natterjack_tests::api(&stream.client, &format!("CONSUMER.{call}.S.C"), body).await?;
+        assert_eq!(answer["error"]["err_code"], 10008, "{answer}");
+    }
+    std::fs::rename(away, piece)?;
+    stream
+        .until("the restore", |status| {
+            status["state"] == "ok" && status["activity"].is_null()
+        })
+        .await?;
+    stream.expect(1..=20).await
 }

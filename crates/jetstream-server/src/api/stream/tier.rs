@@ -135,9 +135,13 @@ impl ApiTask {
         };
         // A long restore has its own limit, and must not throttle the account's other requests.
         request.claim.take_if(|_| stream.is_none());
+        let is_status = stream.is_some();
         tokio::spawn(async move {
             let out = work.await.unwrap_or_else(|error| {
-                audit::count_error(&account);
+                // Tools ask every stream whether it has a tier.
+                if !(is_status && error.err_code == errors::stream_invalid_config("").err_code) {
+                    audit::count_error(&account);
+                }
                 let mut out = Vec::new();
                 response::error(&mut out, kind, &error);
                 out

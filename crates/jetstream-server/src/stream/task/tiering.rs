@@ -4,14 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_bucket::{ColdReader, Tier};
+use natterjack_config::TierUrl;
 use natterjack_jetstream::{Outcome, TierSignal};
 use natterjack_jsapi::Nanos;
-use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus};
+use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus, offload_obstacle};
+use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::panics::catch_async;
 use natterjack_tier::{Entry, Manifest, Now, Shared};
 use tokio::task::JoinHandle;
 
 use super::{Log, StreamContext, StreamTask};
+use crate::JetStream;
 use crate::stream::requests::Reply;
 use crate::tier::host::{self, TierHost};
 use crate::tier::{self, TierLink};
@@ -62,6 +65,32 @@ fn wanted_tier(cx: &StreamContext) -> Option<String> {
     .tier
 }
 
+/// Says why a stream does not get the local limit of a policy.
+fn warn_of_skipped_limit(jetstream: &JetStream, cx: &StreamContext) {
+    let (account, config) = (&cx.stream.account, cx.group.stream().config());
+    let Some(feature) = offload_obstacle(config) else {
+        return;
+    };
+    let plain = StreamConfig {
+        name: config.name.clone(),
+        metadata: config.metadata.clone(),
+        ..StreamConfig::default()
+    };
+    if TierSettings::effective(
+        &plain,
+        account,
+        &tier::policies(jetstream, account),
+        &TierSettings::default(),
+    )
+    .has_local_limit()
+    {
+        tracing::warn!(
+            "Stream '{account} > {}' is saved to its tier, but not offloaded, since it has {feature}",
+            config.name
+        );
+    }
+}
+
 fn lookup(cx: &StreamContext, name: &str) -> Option<Arc<Tier>> {
     tier::lookup(&*cx.outbox.host.jetstream()?, &cx.stream.account, name).ok()
 }
@@ -85,6 +114,14 @@ fn status(cx: &mut StreamContext) -> TierStatus {
     status
 }
 
+/// A tier's URL and endpoint.
+type Location = (TierUrl, Option<String>);
+
+fn location(tier: &Tier) -> Location {
+    let options = tier.options();
+    (options.url.clone(), options.endpoint.clone())
+}
+
 /// The stream's end of a tier task.
 struct Running {
     link: Arc<TierLink>,
@@ -93,6 +130,7 @@ struct Running {
     manifest: Option<Arc<Manifest>>,
     /// The tier of the link's reader.
     tier: Option<Arc<Tier>>,
+    location: Option<Location>,
 }
 
 impl Drop for Running {
@@ -108,6 +146,13 @@ pub(crate) struct Tiering(Option<Box<Running>>);
 impl Tiering {
     /// Handles a change of the stream's configuration or role, or of the server's settings.
     pub(super) fn on_settings(&mut self, cx: &mut StreamContext) {
+        // What the writer knows about the bucket holds only for that place.
+        self.0.take_if(|running| {
+            running
+                .tier
+                .as_deref()
+                .is_some_and(|tier| Some(location(tier)) != running.location)
+        });
         let is_restore = || cx.group.stream().config().metadata.contains_key(RESTORING);
         if self.0.is_none() && (cx.group.manifest().is_some() || is_restore() || wanted_tier(cx).is_some()) {
             self.start(cx);
@@ -127,6 +172,7 @@ impl Tiering {
         else {
             return;
         };
+        warn_of_skipped_limit(&jetstream, cx);
         let (link, stream) = (
             Arc::clone(cx.stream.tier.get_or_init(Arc::default)),
             Arc::clone(&cx.stream),
@@ -143,6 +189,7 @@ impl Tiering {
             signal: TierSignal::default(),
             manifest: None,
             tier: None,
+            location: None,
         }));
     }
 
@@ -217,6 +264,7 @@ impl Running {
                 .set_cold_source(reader.clone().map(|reader| reader as _));
             let old = std::mem::replace(&mut *self.link.reader.lock(), reader);
             old.filter(|_| !is_same_folder).inspect(|reader| reader.clear());
+            self.location = tier.as_deref().map(location);
             self.tier = tier;
             cx.stream.on_cold_fetched();
         }

@@ -217,7 +217,8 @@ pub fn check_create_with(
     }
     store_level(&mut config);
     if let Some(existing) = context.streams.config(name) {
-        return if same(existing, &config) {
+        // An application does not know the tier that an operator has given its stream.
+        return if same(existing, &tier::with_kept(Some(existing), &config)) {
             Ok(Create::Existing)
         } else {
             Err(errors::STREAM_NAME_EXIST)

@@ -44,6 +44,14 @@ pub fn check_not_restoring(config: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Refuses a request about the messages or consumers of a stream that is being restored from a tier.
+///
+/// # Errors
+/// 10008, which is temporary.
+pub fn check_complete(config: &StreamConfig) -> Result<(), ApiError> {
+    check_not_restoring(config).map_err(|_| natterjack_jsapi::errors::CLUSTER_NOT_AVAIL)
+}
+
 /// Adds the settings of `old` that an update omits. Removing the tier also removes the local limits that it leaves alone.
 pub(super) fn with_kept<'a>(old: Option<&StreamConfig>, wanted: &'a StreamConfig) -> Cow<'a, StreamConfig> {
     let mut config = Cow::Borrowed(wanted);
@@ -70,6 +78,17 @@ pub(super) fn check(
     old.map_or(Ok(()), check_not_restoring)?;
     if config.metadata.contains_key(RESTORING) {
         return refuse(RESTORING, "only the server sets this key");
+    }
+    // An unset variable in a template must not delete the backup.
+    let is_blank = |key: &&str| {
+        config
+            .metadata
+            .get(*key)
+            .is_some_and(|value| value.trim().is_empty())
+    };
+    let is_new = |key: &&str| old.is_none_or(|old| old.metadata.get(*key) != config.metadata.get(*key));
+    if let Some(key) = KEYS.into_iter().filter(is_blank).find(is_new) {
+        return refuse(key, &format!("is empty; \"{OFF}\" removes the setting"));
     }
     let own = TierSettings::parse(&config.metadata).map_err(invalid)?;
     let Some((first_key, _)) = own.entries().next() else {
@@ -221,6 +240,7 @@ mod tests {
             ("", "", "local_age=1h tier=cold"),
             (r#","retention":"interest""#, "", "10052 local_age"),
             ("", "tier=other", "10052 tier"),
+            ("", "tier=", "10052 tier"),
             ("", "local_bytes=5", "local_age=1h local_bytes=5 tier=cold"),
             ("", "tier=none local_age=2h", "10052 local_age"),
             (
@@ -236,6 +256,23 @@ mod tests {
         let metadata = &mut account.stream.as_mut().unwrap().metadata;
         metadata.insert(RESTORING.into(), "1@other".into());
         assert_eq!(account.put("", ""), "10052 restoring");
+    }
+
+    #[test]
+    fn an_application_declares_its_stream_again_without_the_tier() {
+        let mut account = Account::default();
+        account.put("", "tier=cold local_age=1h");
+        let context = Context {
+            environment: &Environment::new("A"),
+            streams: &account,
+            pedantic: false,
+        };
+        let create =
+            |settings| check_create("S", &request("", settings), &context).map_err(|error| error.err_code);
+        assert_eq!(
+            (create(""), create("local_age=2h tier=cold")),
+            (Ok(Create::Existing), Err(10058))
+        );
     }
 
     #[test]

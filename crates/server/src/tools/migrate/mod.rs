@@ -120,7 +120,7 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             if is_import {
-                import::run(&parsed, options).await
+                Box::pin(import::run(&parsed, options)).await
             } else {
                 export::run(&parsed, options).await
             }

@@ -1,5 +1,5 @@
-//! The stream's side of tiered storage: it applies the entries of its manifest, and lends itself to the rules in
-//! `natterjack-tier`.
+//! The stream's side of tiered storage: it applies the entries of its manifest, and implements the trait through which the rules in
+//! `natterjack-tier` save and restore it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,10 +15,10 @@ use natterjack_tier::{
 };
 use prost::Message as _;
 
-use super::backup::GAP_RECORDS_MAX;
-use super::{Outcome, StreamGroup, Ticket};
+use super::incoming::GAP_RECORDS_MAX;
 use crate::clock::Now;
 use crate::command::{Command, TIER_ENTRY};
+use crate::group::{Outcome, StreamGroup, Ticket};
 use crate::limits::UNAPPLIED_BYTES_MAX;
 use crate::source::Position;
 use crate::stream::value;
@@ -29,9 +29,9 @@ const SIGNAL_BYTES: u64 = 1 << 20;
 const RANGES_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Tiering {
+pub(in crate::group) struct Tiering {
     /// Entries to be proposed.
-    pub(super) queue: VecDeque<(Bytes, Ticket)>,
+    pub(in crate::group) queue: VecDeque<(Bytes, Ticket)>,
     applied: Applied,
     /// The value of `applied.entries` when the stream was last pinned.
     pinned_entries: u64,
@@ -121,7 +121,7 @@ impl StreamGroup {
     }
 
     /// Applies `body` if it is an entry of the manifest, and otherwise counts it as a change to be saved.
-    pub(super) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
+    pub(in crate::group) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
         let applied = &mut self.tiering.applied;
         let bytes = match body {
             EntryBody::Command(bytes) => bytes.strip_prefix(&TIER_ENTRY),
@@ -154,7 +154,7 @@ impl StreamGroup {
     }
 
     /// Stops offloading at once if the manifest no longer allows it.
-    pub(super) fn follow_manifest(&mut self) {
+    pub(in crate::group) fn follow_manifest(&mut self) {
         let (manifest, store) = (self.stream.manifest.as_ref(), &mut self.stream.store);
         if manifest.is_none_or(|manifest| !manifest.offloads() || !manifest.fenced.is_empty()) {
             store.offload(Seq::ZERO);

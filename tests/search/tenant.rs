@@ -237,6 +237,7 @@ impl Exchange<'_> {
                 copy_objects(&from, &folder.join(&copy.id), copy.lacks_piece);
                 return Ok(answer);
             }
+            // The interval of polling.
             std::thread::sleep(PULL_TIMEOUT / 3);
         }
         Ok(None)

@@ -25,7 +25,7 @@ pub(crate) struct Worker(Mutex<State>);
 
 fn start() -> Option<State> {
     let (stop, stopped) = oneshot::channel();
-    let (started, handle) = std::sync::mpsc::channel();
+    let (started, handle) = std::sync::mpsc::sync_channel(1);
     let run = move || {
         let mut builder = Builder::new_current_thread();
         let Ok(runtime) = builder.enable_all().thread_name("tier-io").build() else {

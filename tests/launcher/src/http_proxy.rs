@@ -130,6 +130,7 @@ impl Shared {
             return Ok(());
         }
         while self.lock().mode == ProxyMode::Hang {
+            // The interval of polling.
             thread::sleep(Duration::from_millis(10));
         }
         Err(io::ErrorKind::ConnectionRefused.into())
@@ -186,6 +187,7 @@ impl Shared {
                 [] => "",
             };
             let delay = self.lock().delay;
+            // The latency of a remote service.
             thread::sleep(delay);
             self.admit()?;
             *self.lock().traffic.requests.entry(method.to_owned()).or_default() += 1;

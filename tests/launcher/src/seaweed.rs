@@ -99,6 +99,7 @@ impl Seaweed {
             if is_ready {
                 return Ok(());
             }
+            // The interval of polling.
             std::thread::sleep(Duration::from_millis(100));
         }
         let log = std::fs::read_to_string(self.dir.path().join("weed.log"))?;

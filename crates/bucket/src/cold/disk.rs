@@ -8,13 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::{fs, io};
 
-use natterjack_store::Seq;
+use natterjack_store::{Disk as _, OsDisk, Seq};
 use parking_lot::Mutex;
 
 use super::{Cache, Stream};
 
 /// What a small file takes of a file system.
 const FILE_BYTES_MIN: u64 = 4096;
+/// The cache takes at most one part in this many of the space that is available to it, so that the streams keep the rest.
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct Segment {
@@ -45,7 +47,10 @@ impl Segment {
 
 #[derive(Debug, Default)]
 struct Usage {
-    capacity: u64,
+    /// The tier's `cache_size`.
+    size: u64,
+    /// Its share of the disk as of the last write, if that is known.
+    share: Option<u64>,
     /// Includes the files that are being written or removed.
     used: u64,
     /// Least recently used first.
@@ -55,6 +60,10 @@ struct Usage {
 }
 
 impl Usage {
+    fn capacity(&self) -> u64 {
+        self.size.min(self.share.unwrap_or(u64::MAX))
+    }
+
     fn insert(&mut self, segment: Arc<Segment>) {
         self.uses += 1;
         segment.last_use.store(self.uses, Ordering::Relaxed);
@@ -96,12 +105,16 @@ impl Disk {
     /// The space that read-ahead can count on.
     pub(super) fn reliable_capacity(&self) -> u64 {
         let usage = self.usage.lock();
-        if usage.has_write_failed { 0 } else { usage.capacity }
+        if usage.has_write_failed {
+            0
+        } else {
+            usage.capacity()
+        }
     }
 
     /// Sets the capacity. Any excess is removed in the background.
     pub(crate) fn resize(self: &Arc<Self>, capacity: u64, cache: &Arc<Cache>) {
-        self.usage.lock().capacity = capacity;
+        self.usage.lock().size = capacity;
         if self.used() > capacity {
             let disk = Arc::clone(self);
             cache.spawn_in_order(move || _ = disk.reserve(0));
@@ -116,12 +129,12 @@ impl Disk {
     fn reserve(&self, bytes: u64) -> bool {
         loop {
             let mut usage = self.usage.lock();
-            if usage.used + bytes <= usage.capacity {
+            if usage.used + bytes <= usage.capacity() {
                 usage.used += bytes;
                 return true;
             }
             let oldest = usage.segments.values().next().cloned();
-            let Some(oldest) = oldest.filter(|_| bytes <= usage.capacity) else {
+            let Some(oldest) = oldest.filter(|_| bytes <= usage.capacity()) else {
                 return false;
             };
             drop(usage);
@@ -131,7 +144,12 @@ impl Disk {
 
     /// Returns whether the segment is stored.
     pub(super) fn store(&self, segment: &Arc<Segment>, content: &[u8]) -> bool {
+        // The folder is created by the first write.
+        let free = self.dir.ancestors().find_map(|folder| OsDisk.free_bytes(folder));
+        let share = free.map(|free| free.saturating_add(self.used()) / FREE_SPACE_DIVISOR);
+        self.usage.lock().share = share;
         if !self.reserve(segment.bytes()) {
+            self.reserve(0);
             return false;
         }
         let is_written = write(&self.path(segment), content).is_ok();

@@ -1,3 +1,5 @@
+//! Cold reads through the caches.
+
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -1,3 +1,5 @@
+//! The servers and tiers that the tests share.
+
 mod cold;
 mod folder;
 mod s3;
@@ -47,6 +49,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out: {what}");
+        // The interval of polling.
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

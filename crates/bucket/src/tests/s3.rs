@@ -1,3 +1,5 @@
+//! S3 requests, against mocks and SeaweedFS.
+
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::thread;
@@ -156,6 +158,7 @@ async fn an_upload_ends_only_without_progress() {
         let (mut socket, started) = (listener.accept().unwrap().0, Instant::now());
         while started.elapsed() < Duration::from_secs(5) {
             socket.read_exact(&mut vec![0; 256 << 10]).unwrap();
+            // A slow link.
             thread::sleep(Duration::from_millis(200));
         }
         socket

@@ -167,6 +167,7 @@ impl<'a> Application<'a> {
             if std::time::Instant::now() > deadline {
                 return Err(format!("publish {number} is never acknowledged: {error}").into());
             }
+            // Offloading or an election takes time.
             tokio::time::sleep(RETRY_DELAY).await;
         };
         ledger.progress.update(|count| count + 1);

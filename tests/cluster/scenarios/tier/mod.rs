@@ -265,6 +265,7 @@ async fn watch_size(stores: Vec<PathBuf>, peaks: &[Cell<u64>; 2]) -> Infallible 
                 peak.update(|peak| peak.max(sizes.values().sum()));
             }
         }
+        // The interval of sampling.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

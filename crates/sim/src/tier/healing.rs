@@ -168,6 +168,10 @@ fn is_saved(world: &World, tier: &SimTier, spec: &Spec) -> CheckResult {
             && head.pieces.iter().all(|piece| piece.is_encrypted)
     });
     require(is_protected, "it is not encrypted with the current key")?;
+    require(
+        manifest.pieces.iter().all(|piece| piece.erased_at == 0),
+        "a piece with an erased message is not rewritten",
+    )?;
     require(manifest.garbage.is_empty(), "its garbage is not deleted")
 }
 

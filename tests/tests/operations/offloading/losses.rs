@@ -1,11 +1,9 @@
 //! Objects that vanish, and keys that change.
 
-use std::path::{Path, PathBuf};
-
 use natterjack_tests::{Outcome, Server, eventually};
 use serde_json::json;
 
-use super::{Bucket, LIMIT, Stream};
+use super::{Bucket, LIMIT, Stream, segments};
 
 #[tokio::test]
 async fn a_missing_piece_is_uploaded_again_from_the_disk() -> Outcome {
@@ -112,6 +110,7 @@ async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
             .await?;
         if offloads {
             stream.until_offloaded(400).await?;
+            super::until_freed(&server).await?;
         }
         server.terminate().await?;
         let segments = segments(server.dir())?;
@@ -129,19 +128,6 @@ async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
         .await?;
     }
     Ok(())
-}
-
-fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            found.extend(segments(&path)?);
-        } else if path.extension().is_some_and(|extension| extension == "dat") {
-            found.push(path);
-        }
-    }
-    Ok(found)
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ mod losses;
 mod reads;
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::Client;
@@ -61,6 +61,29 @@ impl Bucket {
         let has = |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(&text);
         Ok(self.pieces()?.into_iter().any(has))
     }
+}
+
+fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.extend(segments(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "dat") {
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+/// Waits until the server has only packed segments, so that a restart cannot bring the messages back.
+async fn until_freed(server: &Server) -> Outcome {
+    let is_packed =
+        |path: &PathBuf| std::fs::read(path).is_ok_and(|content| content.starts_with(b"NJSEGM03"));
+    eventually("packed segments", LIMIT, || async {
+        Ok(segments(server.dir())?.iter().all(is_packed).then_some(()))
+    })
+    .await
 }
 
 fn payload(seq: u64) -> String {
@@ -135,7 +158,7 @@ impl Stream {
 
     async fn until_offloaded(&self, last: u64) -> Outcome<Value> {
         let is_cold = |status: &Value| {
-            status["first_local_seq"] == last + 1 && status["local_bytes"].as_u64() < Some(last * 200)
+            status["first_local_seq"] == last + 1 && status["local_bytes"].as_u64() <= Some(last * 12)
         };
         self.until("offloading", is_cold).await
     }

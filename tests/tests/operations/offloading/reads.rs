@@ -14,6 +14,7 @@ async fn an_outage_delays_cold_readers_and_nobody_else() -> Outcome {
     stream.create_cold().await?;
     stream.publish(1..=300).await?;
     stream.until_offloaded(300).await?;
+    super::until_freed(&server).await?;
     server.terminate().await?;
     bucket.set_reachable(false)?;
     server.restart().await?;

@@ -262,7 +262,7 @@ async fn offloaded_streams_open_whole_and_are_restored_from_their_objects() -> O
     if is_original().await? {
         return Ok(());
     }
-    let folder = stores().join("73ce9a63");
+    let folder = stores().join("223b23b8");
     for has_store in [true, false] {
         let mut server = Server::start().await?;
         server.replace_store(&folder.join("tiered.tar.xz")).await?;

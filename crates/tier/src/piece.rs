@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use natterjack_store::{Message, RecordView, Seq, record, stubs};
+use natterjack_store::{Message, Seq, record, stubs};
 
 use crate::keys::{Sealer, StreamKey};
 
@@ -251,10 +251,7 @@ impl Builder {
 
     /// Adds a message, which must not be a stub.
     pub fn push(&mut self, message: &Message) {
-        let encoded = message.encoded();
-        let Some(record) = RecordView::check(&encoded) else {
-            return;
-        };
+        let (encoded, record) = (message.encoded(), message.view());
         if self.sealer.is_none() {
             self.piece.first = record.seq().0;
             self.sealer = Some(self.piece.sealer(self.key.as_ref()));

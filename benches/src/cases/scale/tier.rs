@@ -146,9 +146,11 @@ fn poll(client: &mut Client, call: &str, is_wanted: impl Fn(&Value) -> bool) -> 
 /// Waits until `stream` is saved and within its local limit. Returns the number of cold messages.
 fn await_offloaded(client: &mut Client, stream: &str) -> Result<usize> {
     let status = poll(client, &format!("STREAM.TIER.{stream}"), |status| {
+        // Each offloaded message counts 8 bytes.
+        let stubs = status["first_local_seq"].as_u64().unwrap_or(0) * 8;
         let is_small = status["local_bytes"]
             .as_u64()
-            .is_some_and(|bytes| bytes <= 2 * LOCAL_BYTES as u64);
+            .is_some_and(|bytes| bytes <= 2 * LOCAL_BYTES as u64 + stubs);
         is_small && status["saved_seq"] == status["last_seq"] && status["unsaved_age"] == 0
     })?;
     let first_local = status["first_local_seq"].as_u64().context("no first_local_seq")?;

@@ -15,7 +15,7 @@ use crate::bucket::{Bucket as _, BucketError};
 use crate::head::{self, Content, StreamState};
 use crate::host::{Host, Tier, commit};
 use crate::manifest::{Change, Limits, Manifest, Phase};
-use crate::piece::Piece;
+use crate::piece::{Piece, Table};
 use crate::{Error, names};
 
 /// Listings, and whole pieces, that are fetched at a time.
@@ -136,7 +136,10 @@ async fn fill<H: Host>(
     let mut pieces = manifest.pieces.clone();
     pieces.retain(|piece| piece.last > after.0 && count_within(live, &piece.seqs()) > 0);
     let fetch = |piece: Piece| async move {
-        let range = manifest.offloads().then(|| piece.listing_range());
+        // The table follows the listing, and saves the first cold get a request.
+        let range = manifest
+            .offloads()
+            .then(|| piece.listing_range().start..piece.table_range().end);
         match tier.bucket.get(&manifest.object(&piece), range).await {
             Err(BucketError::NotFound) => Ok((piece, Bytes::new())),
             found => found.map(|(bytes, _)| (piece, bytes)),
@@ -150,7 +153,14 @@ async fn fill<H: Host>(
     };
     let mut fetched = stream::iter(pieces).map(fetch).buffered(requests);
     while let Some(found) = fetched.next().await {
-        let (piece, bytes) = found?;
+        let (piece, mut bytes) = found?;
+        let listing_bytes = piece.table_at.saturating_sub(piece.listing_at) as usize;
+        if manifest.offloads() && bytes.len() > listing_bytes {
+            let table = bytes.split_off(listing_bytes);
+            if Table::decode(&piece, key.as_ref(), &table).is_some() {
+                host.keep_table(&piece, table);
+            }
+        }
         let (mut messages, is_complete) = host.compute(|| decode(&piece, manifest, key.as_ref(), &bytes));
         if !is_complete && !gives_up {
             host.shared().0.lock().lost =

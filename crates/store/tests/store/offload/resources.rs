@@ -58,7 +58,8 @@ fn a_cold_gigabyte_takes_less_than_10_mb_of_disk_and_32_kib_of_memory() {
             seq: Seq(seq),
             ts_ns: i64::try_from(seq).unwrap() * 1_000_000,
             subject: subject.as_bytes(),
-            payload: &[0; 1024],
+            // Each stub then stands for 1 KiB.
+            payload: &[0; 1024][22 + subject.len()..],
             ..NewRecord::default()
         };
         natterjack_store::record::encode(&new, &mut record).unwrap();

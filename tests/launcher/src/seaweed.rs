@@ -87,6 +87,15 @@ impl Seaweed {
         };
         weed.wait_until_ready()?;
         weed.create_bucket(Self::BUCKET)?;
+        // The first write creates the bucket's volumes, which on a busy machine outlasts a request's deadline.
+        for (method, body) in [("PUT", "yes"), ("DELETE", "")] {
+            request(
+                weed.filer_port,
+                method,
+                &format!("/buckets/{}/ready", Self::BUCKET),
+                body,
+            )?;
+        }
         Ok(weed)
     }
 

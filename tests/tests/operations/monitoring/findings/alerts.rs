@@ -53,14 +53,17 @@ async fn every_finding_fires_one_alert_of_its_level() -> Outcome {
             }],
         })
     };
-    let cases = json!({"rule_files": [documentation_folder().join("alerts.yml")], "tests": rules::ALL.iter().map(case).collect::<Value>()});
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, cases.to_string())?;
-    let done = finish(
-        "promtool".as_ref(),
-        &["test", "rules", &file.path().to_string_lossy()],
-    )
-    .await?;
-    assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
+    // Each case evaluates all rules, so one run for all of them would take too long.
+    for some in rules::ALL.chunks(8) {
+        let cases = json!({"rule_files": [documentation_folder().join("alerts.yml")], "tests": some.iter().map(case).collect::<Value>()});
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, cases.to_string())?;
+        let done = finish(
+            "promtool".as_ref(),
+            &["test", "rules", &file.path().to_string_lossy()],
+        )
+        .await?;
+        assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
+    }
     Ok(())
 }

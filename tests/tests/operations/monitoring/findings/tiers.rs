@@ -88,14 +88,14 @@ fn offloaded_messages_are_lost() -> Outcome {
                 std::fs::remove_file(path)?;
             }
         }
-        // Only a read notices it.
-        repeat(
-            &server,
-            "PUB $JS.API.STREAM.MSG.GET.S nobody 9\r\n{\"seq\":1}\r\n",
-            1,
-        )
+        // Only a read from the bucket notices it, and the local copy outlasts `first_local_seq` for a moment.
+        let get = "PUB $JS.API.STREAM.MSG.GET.S nobody 9\r\n{\"seq\":1}\r\n";
+        eventually("the loss of 3 messages", LIMIT, || async {
+            repeat(&server, get, 1).await?;
+            let status = patient::api(&client, "STREAM.TIER.S", "").await?;
+            Ok((status["lost"] == 3).then_some(()))
+        })
         .await?;
-        wait_for(&client, "lost", 3).await?;
         see(&server, rules::TIER_FAILING, "S").await?;
         assert!(
             doctor(&server, "app")

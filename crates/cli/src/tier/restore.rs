@@ -103,7 +103,7 @@ async fn wait(
         match timeout(interval, answer).await {
             Ok(Ok(response)) => return Ok(from_value::<SavedStreams>(&response)?.streams),
             Ok(Err(error)) if is_repeat && is_api_error(&error, STREAM_NAME_EXIST.err_code) => {
-                // The restore may have ended just before this repeat.
+                // The first request may have completed the restore just before this retry.
                 if let Ok(Ok(response)) = timeout(RETRY_DELAY, replies.next()).await.map(outcome) {
                     return Ok(from_value::<SavedStreams>(&response)?.streams);
                 }

@@ -46,7 +46,7 @@ pub(crate) struct Checks {
     pub(crate) leases: Mutex<leases::Leases>,
     pub(crate) copies: Mutex<copies::Copies>,
     pub(crate) savings: Mutex<BTreeMap<u64, bucket::Saving>>,
-    /// For a second cluster, the checks of the first, which have the trace and the violation.
+    /// Set in a second cluster, which records its trace and violations in the first cluster's checks.
     first: Option<Arc<Self>>,
     violation: Mutex<Option<String>>,
     has_violation: AtomicBool,

@@ -21,7 +21,7 @@ use crate::tier::{self, TierLink};
 
 type Step = Box<dyn FnOnce(&mut dyn natterjack_tier::Stream, Now) + Send>;
 
-/// A request of the tier task, or about it.
+/// A request to the stream's task that concerns tiered storage.
 pub(crate) enum TierRequest {
     /// Runs a step on the state machine, unless the replica is stopped or installs a snapshot.
     Step(Step),

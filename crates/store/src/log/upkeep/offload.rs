@@ -2,7 +2,8 @@
 //! elsewhere. A segment that has only stubs then is [packed](crate::segment::packed).
 //!
 //! A sealed segment below the boundary is rewritten at once. The segment that contains the boundary is rewritten if that
-//! offloads half of its full messages, and the last one is sealed for it. Both wait a little, since a fast writer soon moves the boundary on.
+//! turns half of its full messages into stubs; the active segment is sealed first. That rewrite and the sealing are
+//! delayed briefly, since a fast writer soon advances the boundary.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -14,19 +14,5 @@ pub(crate) const REPLACEMENT: char = char::REPLACEMENT_CHARACTER;
 /// ```
 #[must_use]
 pub fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units = pairs.iter().map(|pair| unit(*pair));
-        let half = (!rest.is_empty()).then_some(REPLACEMENT);
-        char::decode_utf16(units)
-            .map(|c| c.unwrap_or(REPLACEMENT))
-            .chain(half)
-            .collect()
-    };
-    match bytes {
-        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
+    natterjack_text::decode_lossy(bytes)
 }

@@ -10,13 +10,15 @@ const ANY: &str = "any";
 
 /// Package directory, and the packages of the workspace it may depend on.
 const EDGES: &[(&str, &[&str])] = &[
+    ("crates/text", &[]),
+    ("crates/files", &["text"]),
     ("crates/proto", &[]),
     ("crates/subject", &[]),
-    ("crates/conf", &[]),
+    ("crates/conf", &["text"]),
     ("crates/tls", &[]),
-    ("crates/jsapi", &["subject"]),
+    ("crates/jsapi", &["text", "subject"]),
     ("crates/auth", &["subject"]),
-    ("crates/store", &["subject"]),
+    ("crates/store", &["files", "subject"]),
     ("crates/mqtt", &["proto", "subject"]),
     (
         "crates/mqtt-session",
@@ -29,7 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/findings", &["jsapi"]),
     ("crates/formats", &["jsapi"]),
     ("crates/tier", &["jsapi", "store"]),
-    ("crates/bucket", &["config", "store", "tier", "tls"]),
+    ("crates/bucket", &["files", "config", "store", "tier", "tls"]),
     (
         "crates/jetstream",
         &["cron", "formats", "jsapi", "ordering", "store", "subject", "tier"],
@@ -43,13 +45,19 @@ const EDGES: &[(&str, &[&str])] = &[
         "crates/cluster",
         &["jsapi", "subject", "store", "jetstream", "raft", "runtime"],
     ),
-    ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
+    (
+        "crates/client",
+        &["files", "proto", "jsapi", "auth", "subject", "tls"],
+    ),
     ("crates/console", &["changes", "findings", "jsapi", "subject"]),
-    ("crates/net", &["proto", "jsapi", "auth", "config", "tls"]),
+    (
+        "crates/net",
+        &["files", "text", "proto", "jsapi", "auth", "config", "tls"],
+    ),
     (
         "crates/broker",
         &[
-            "net", "proto", "subject", "jsapi", "auth", "grants", "mqtt", "config",
+            "files", "net", "proto", "subject", "jsapi", "auth", "grants", "mqtt", "config",
         ],
     ),
     (
@@ -82,6 +90,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/jetstream-server",
         &[
+            "files",
             "bucket",
             "tier",
             "findings",
@@ -104,6 +113,8 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/server",
         &[
+            "files",
+            "text",
             "jetstream-server",
             "bucket",
             "peers",
@@ -128,7 +139,8 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/cli",
         &[
-            "changes", "client", "features", "findings", "formats", "jsapi", "auth", "config", "subject",
+            "files", "text", "changes", "client", "features", "findings", "formats", "jsapi", "auth",
+            "config", "subject",
         ],
     ),
     (

@@ -3,6 +3,7 @@
 pub mod units;
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 /// The bytes of a file are not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,23 +37,41 @@ pub fn is_unprintable(c: char) -> bool {
 /// Escapes all [unprintable](is_unprintable) characters, so that `text` stays on one line.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
-    escape(text, is_unprintable)
+    escape(text, is_unprintable, char::escape_default)
 }
 
 /// Like [`printable`], but keeps line feeds and tabs.
 #[must_use]
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
-    escape(text, |c| is_unprintable(c) && !matches!(c, '\n' | '\t'))
+    escape(
+        text,
+        |c| is_unprintable(c) && !matches!(c, '\n' | '\t'),
+        char::escape_default,
+    )
 }
 
-fn escape(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
+/// Escapes the [unprintable](is_unprintable) characters that JSON allows in strings. The value stays the same.
+#[must_use]
+pub fn printable_json(json: &str) -> Cow<'_, str> {
+    escape(
+        json,
+        |c| is_unprintable(c) && c > ' ',
+        |c| format!("\\u{:04x}", u32::from(c)),
+    )
+}
+
+fn escape<T: Display>(
+    text: &str,
+    is_escaped: impl Fn(char) -> bool,
+    notation: fn(char) -> T,
+) -> Cow<'_, str> {
     if !text.contains(&is_escaped) {
         return text.into();
     }
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if is_escaped(c) {
-            escaped.extend(c.escape_default());
+            escaped.push_str(&notation(c).to_string());
         } else {
             escaped.push(c);
         }

@@ -5,6 +5,7 @@ mod file;
 mod syslog;
 pub mod verbose;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -19,6 +20,7 @@ use jiff::{Timestamp, Zoned};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::{Presentation, SyslogAddress};
 use natterjack_proto::quote::quote;
+use natterjack_text::{printable, printable_json, printable_lines};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -237,7 +239,7 @@ impl Logger {
             let now = Self::now(&settings);
             let _infallible = write!(line, "{} ", now.strftime("%Y/%m/%d %H:%M:%S.%6f"));
         }
-        let _infallible = writeln!(line, "[{label}] {text}");
+        let _infallible = writeln!(line, "[{label}] {}", escaped(label, text));
         line
     }
 
@@ -254,7 +256,7 @@ impl Logger {
         line.insert("level".into(), level.map_or(label, |(_, level)| level).into());
         line.insert("pid".into(), self.pid.into());
         line.insert("message".into(), text.into());
-        format!("{}\n", Value::Object(line))
+        format!("{}\n", printable_json(&Value::Object(line).to_string()))
     }
 
     fn write(&self, label: &str, text: &str) {
@@ -265,7 +267,7 @@ impl Logger {
                 syslog.send(label, line.trim_end())
             }
             // A syslog record already has the time, process and level.
-            Sink::Syslog(syslog) => syslog.send(label, text),
+            Sink::Syslog(syslog) => syslog.send(label, &escaped(label, text)),
             Sink::Stderr => {
                 let _ignored = io::stderr().lock().write_all(line.as_bytes());
             }
@@ -300,6 +302,16 @@ impl Logger {
             };
             file.write(&line);
         }
+    }
+}
+
+/// Escapes what a terminal would act on, and line breaks, with which a client could forge a line. Only a fatal error
+/// may have several lines.
+fn escaped<'a>(label: &str, text: &'a str) -> Cow<'a, str> {
+    if label == "FTL" {
+        printable_lines(text)
+    } else {
+        printable(text)
     }
 }
 
@@ -399,6 +411,21 @@ mod tests {
         assert_eq!(parts[0], format!("[{}]", std::process::id()));
         assert_eq!((parts[1].len(), parts[2].len()), (10, 15), "{line}");
         assert_eq!(&parts[3..].join(" "), "[INF] Server is ready\n");
+    }
+
+    #[test]
+    fn no_line_has_a_control_character() {
+        let text = "a\x1b]0;title\x07\u{9b}2J\x7f\r\n[1] [INF] forged";
+        for is_json in [false, true] {
+            let mut presentation = Presentation::default();
+            presentation.json_log = is_json;
+            let logger = Logger::new(&Logging::default(), &presentation).unwrap();
+            let line = logger.format_line("ERR", text);
+            assert!(!line.trim_end().contains(char::is_control), "{line:?}");
+            if is_json {
+                assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["message"], text);
+            }
+        }
     }
 
     #[test]

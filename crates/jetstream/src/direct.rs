@@ -9,7 +9,7 @@ use natterjack_store::{Cold, LoadError, Message, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use crate::limits::MULTI_LAST_MAX;
-use crate::stream::push_header;
+use crate::stream::{open_headers, push_header};
 
 /// Status line of an answer without messages.
 pub type Status = &'static str;
@@ -367,10 +367,8 @@ fn list_lasts(store: &mut dyn MsgStore, request: &MsgGet) -> Result<(VecDeque<Se
 /// the previous sequence.
 #[must_use]
 pub fn headers(stream: &str, message: &Message, batch: Option<(u64, u64)>) -> Vec<u8> {
-    let own = message.headers();
-    let mut block = own
-        .strip_suffix(b"\r\n")
-        .map_or_else(|| b"NATS/1.0\r\n".to_vec(), <[u8]>::to_vec);
+    let mut block = Vec::with_capacity(message.headers().len().saturating_add(192));
+    open_headers(&mut block, message.headers());
     push_header(&mut block, "Nats-Stream", stream.as_bytes());
     push_header(&mut block, "Nats-Subject", message.subject());
     push_header(

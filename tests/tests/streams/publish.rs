@@ -3,15 +3,16 @@
 
 use async_nats::jetstream::context::PublishErrorKind;
 use async_nats::jetstream::message::PublishMessage;
-use async_nats::jetstream::stream::{Config, Republish};
+use async_nats::jetstream::stream::{Config, Republish, StorageType};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use natterjack_tests::{
-    Outcome, Refusal, Server, eventually, fill, memory_and_file, on_both, refusal_of, run, within,
+    Outcome, RawConnection, Refusal, Server, durable, eventually, fill, memory_and_file, on_both, refusal_of,
+    run, take, within,
 };
 use std::time::Duration;
 
-fn stream(storage: async_nats::jetstream::stream::StorageType) -> Config {
+fn stream(storage: StorageType) -> Config {
     Config {
         name: "PUB".to_owned(),
         subjects: vec!["pub.>".to_owned()],
@@ -294,6 +295,38 @@ fn unacknowledged_publishes_are_visible_to_the_next_request() -> Outcome {
         }
         js.client().publish("pub.x", Bytes::new()).await?;
         assert!(stream.delete_message(101).await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_publishers_status_is_not_stored() -> Outcome {
+    run(async {
+        let server = Server::start().await?;
+        let js = server.jetstream().await?;
+        let stream = js
+            .create_stream(Config {
+                allow_direct: true,
+                ..stream(StorageType::File)
+            })
+            .await?;
+        let block = "NATS/1.0 409 Consumer Deleted\r\nColour: red\r\n\r\n";
+        let mut raw = RawConnection::connect(server.address(), r#"{"headers":true,"verbose":false}"#).await?;
+        raw.send(format!("HPUB pub.a {0} {0}\r\n{block}\r\nPING\r\n", block.len()).as_bytes())
+            .await?;
+        while raw.line().await?.trim() != "PONG" {}
+        js.publish("pub.b", "boots".into()).await?.await?;
+
+        let consumer = stream.create_consumer(durable()).await?;
+        let messages = take(&consumer, 2).await?;
+        assert_eq!(messages[0].status, None);
+        assert_eq!(messages[1].payload, "boots");
+        for stored in [stream.direct_get(1).await?, stream.get_raw_message(1).await?] {
+            assert_eq!(
+                stored.headers.get("Colour").map(|value| value.as_str()),
+                Some("red")
+            );
+        }
         Ok(())
     })
 }

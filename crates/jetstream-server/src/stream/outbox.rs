@@ -11,6 +11,7 @@ use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::system;
 use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jetstream::effect::Level;
+use natterjack_jetstream::stream::{has_status, open_headers};
 use natterjack_jetstream::{Delivery, Effects, SendResult, Stored};
 use natterjack_jsapi::extensions::redrive::Location;
 use natterjack_jsapi::stream::Storage;
@@ -155,16 +156,6 @@ impl Outbox {
     }
 }
 
-/// Appends header lines to the stored header block, or creates a block if there is none.
-fn join_headers(stored: &[u8], extra: &[u8], out: &mut Vec<u8>) {
-    match stored.strip_suffix(b"\r\n") {
-        Some(unterminated) => out.extend_from_slice(unterminated),
-        None => out.extend_from_slice(b"NATS/1.0\r\n"),
-    }
-    out.extend_from_slice(extra);
-    out.extend_from_slice(b"\r\n");
-}
-
 impl Effects for Outbox {
     fn deliver(&mut self, delivery: &Delivery<'_>) -> SendResult {
         let stored = delivery.message;
@@ -176,7 +167,8 @@ impl Effects for Outbox {
         let shared: Bytes;
         let mut body = std::mem::take(&mut self.body);
         body.clear();
-        if delivery.extra_headers.is_empty() && !delivery.headers_only {
+        // A message from a backup or an earlier version may have a status.
+        if delivery.extra_headers.is_empty() && !delivery.headers_only && !has_status(stored.headers()) {
             message.headers_len = stored.headers().len();
             message.body = stored.body();
             if message.body.len() >= natterjack_net::socket::write::SHARE_BYTES_MIN {
@@ -184,7 +176,9 @@ impl Effects for Outbox {
                 message.shared = Some(&shared);
             }
         } else {
-            join_headers(stored.headers(), delivery.extra_headers, &mut body);
+            open_headers(&mut body, stored.headers());
+            body.extend_from_slice(delivery.extra_headers);
+            body.extend_from_slice(b"\r\n");
             message.headers_len = body.len();
             if !delivery.headers_only {
                 body.extend_from_slice(stored.payload());

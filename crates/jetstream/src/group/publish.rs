@@ -14,7 +14,7 @@ use crate::clock::Now;
 use crate::consumer::Consumers;
 use crate::effect::{Effects, Stored};
 use crate::stream::{
-    AbandonReason, BatchOutcome, BufferedMessage, Incoming, Verdict, fast, value, without_request_info,
+    AbandonReason, BatchOutcome, BufferedMessage, Incoming, Verdict, fast, value, without_server_claims,
 };
 
 /// Returns a predicate for whether retention keeps messages on a subject.
@@ -44,7 +44,7 @@ impl StreamGroup {
         }
         let cleaned = match message.headers {
             [] => None,
-            block => without_request_info(block),
+            block => without_server_claims(block),
         };
         let message = &Incoming {
             headers: cleaned.as_deref().unwrap_or(message.headers),

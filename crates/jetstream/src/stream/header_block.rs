@@ -4,6 +4,8 @@ use natterjack_jsapi::versioning::API_LEVEL;
 use natterjack_jsapi::{Nanos, headers};
 use natterjack_store::TTL_NEVER;
 
+const VERSION_LINE: &[u8] = b"NATS/1.0\r\n";
+
 /// Reads a header field like nats-server: first match, without leading spaces but with trailing ones.
 pub(crate) fn header<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let (at, end) = locate(block, name)?;
@@ -67,9 +69,17 @@ pub(crate) fn without_api_level(block: &[u8]) -> Option<Vec<u8>> {
     header(block, headers::REQUIRED_API_LEVEL).map(|_| remove_header(block, headers::REQUIRED_API_LEVEL))
 }
 
-/// `block` without the requester's identity, which only the server may state; `None` if it has none.
-pub(crate) fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
-    header(block, headers::REQUEST_INFO).map(|_| remove_header(block, headers::REQUEST_INFO))
+/// Whether `block` begins with a status, or with any other line that a client could take for one. Clients treat such a
+/// message as the server's own answer.
+#[must_use]
+pub fn has_status(block: &[u8]) -> bool {
+    !block.is_empty() && !block.starts_with(VERSION_LINE)
+}
+
+/// `block` without what only the server may state: a status and the requester's identity. `None` if it has neither.
+pub(crate) fn without_server_claims(block: &[u8]) -> Option<Vec<u8>> {
+    (has_status(block) || header(block, headers::REQUEST_INFO).is_some())
+        .then(|| remove_header(block, headers::REQUEST_INFO))
 }
 
 /// Appends one header field.
@@ -80,12 +90,11 @@ pub(crate) fn push_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends `block` without its final empty line, or a fresh status line if it is empty: ready for more fields.
-pub(crate) fn open_headers(out: &mut Vec<u8>, block: &[u8]) {
-    match block.strip_suffix(b"\r\n") {
-        Some(rest) if !rest.is_empty() => out.extend_from_slice(rest),
-        _ => out.extend_from_slice(b"NATS/1.0\r\n"),
-    }
+/// Appends `block`, which may be empty, without a status and without its final empty line: ready for more fields.
+pub fn open_headers(out: &mut Vec<u8>, block: &[u8]) {
+    out.extend_from_slice(VERSION_LINE);
+    let fields = line_len(block).and_then(|first| block[first + 2..].strip_suffix(b"\r\n"));
+    out.extend_from_slice(fields.unwrap_or_default());
 }
 
 /// `block` with the single field `name` at its end.
@@ -120,12 +129,12 @@ pub(crate) fn remove_header(block: &[u8], name: &str) -> Vec<u8> {
     remove_where(block, |field| field == name.as_bytes())
 }
 
-/// `block` without the fields whose name satisfies `should_remove`; empty if none are left.
+/// `block` without a status and the fields whose name satisfies `should_remove`; empty if none are left.
 pub(crate) fn remove_where(block: &[u8], should_remove: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let Some(end) = line_len(block).map(|at| at + 2) else {
         return Vec::new();
     };
-    let mut out = block[..end].to_vec();
+    let mut out = VERSION_LINE.to_vec();
     let mut rest = &block[end..];
     while let Some(stop) = line_len(rest).filter(|stop| *stop > 0) {
         let (line, tail) = rest.split_at(stop + 2);
@@ -135,7 +144,7 @@ pub(crate) fn remove_where(block: &[u8], should_remove: impl Fn(&[u8]) -> bool) 
             out.extend_from_slice(line);
         }
     }
-    if out.len() == end {
+    if out == VERSION_LINE {
         return Vec::new();
     }
     out.extend_from_slice(b"\r\n");
@@ -187,6 +196,32 @@ mod tests {
         for (text, ttl) in cases {
             assert_eq!(parse_ttl(text), ttl, "{}", String::from_utf8_lossy(text));
         }
+    }
+
+    #[test]
+    fn no_first_line_stays_that_a_client_could_take_for_a_status() {
+        for first in [
+            "NATS/1.0 503",
+            "NATS/1.0 409 Consumer Deleted",
+            "NATS/1.0\t100",
+            "HTTP/1.1 404",
+            "",
+        ] {
+            let block = format!("{first}\r\nA: 1\r\n\r\n");
+            assert_eq!(
+                without_server_claims(block.as_bytes()).unwrap(),
+                b"NATS/1.0\r\nA: 1\r\n\r\n"
+            );
+            assert_eq!(
+                without_server_claims(format!("{first}\r\n\r\n").as_bytes()).unwrap(),
+                b""
+            );
+            let mut opened = Vec::new();
+            open_headers(&mut opened, block.as_bytes());
+            assert_eq!(opened, b"NATS/1.0\r\nA: 1\r\n");
+        }
+        assert_eq!(without_server_claims(b"NATS/1.0 503").unwrap(), b"");
+        assert_eq!(without_server_claims(BLOCK), None);
     }
 
     #[test]

@@ -11,6 +11,11 @@ const UNSAFE: &[&str] = &[
     "crates/server/src/allocator.rs",
 ];
 /// Tests on a simulated clock, where a sleep takes no time and cannot race.
+/// The files that read the kernel's text, which no editor has saved.
+const SYSTEM_FILES: &[&str] = &[
+    "crates/net/src/platform/linux.rs",
+    "crates/store/src/disk/platform.rs",
+];
 const SIMULATED_TIME: &str = "crates/raft/src/member/tests/";
 
 // Put together here so that this file does not break its own rules.
@@ -25,6 +30,16 @@ const UNFINISHED: &[&str] = &["todo!", "unimplemented!"];
 const UNBOUNDED: &[&str] = &["unbounded_channel", "unbounded(", "unbounded::<"];
 /// The standard library's unbounded channel, which only tests may use.
 const STD_CHANNELS: &[&str] = &["mpsc::channel()", "mpsc::channel::<"];
+/// Calls that create a file or folder with the umask's mode.
+const CREATES_FILE: &[&str] = &[
+    "fs::write(",
+    "fs::create_dir",
+    "fs::copy(",
+    "File::create",
+    "File::options(",
+    "OpenOptions::new(",
+    "DirBuilder::new(",
+];
 const UNSAFE_KEYWORDS: &[&str] = &["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
 
 /// All findings in `text`.
@@ -122,6 +137,18 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
             "a test that sleeps: wait for a condition, or give the reason in a comment".to_owned(),
         );
     }
+    if !at.is_test && is_shipped(path) && !is_build_script {
+        if let Some(word) = found(CREATES_FILE).filter(|_| !at.before.starts_with("// public: ")) {
+            let cure = "use `natterjack_files::private`, or a line `// public: <why>` above";
+            add("private-file", format!("`{word}`: {cure}"));
+        }
+        if found(&["fs::read_to_string("]).is_some() && !SYSTEM_FILES.contains(&path) {
+            add(
+                "user-file",
+                "`read_to_string`: use `natterjack_files::read_text`".to_owned(),
+            );
+        }
+    }
     if found(&["dbg!"]).is_some() {
         add("print", "`dbg!`: left over".to_owned());
     }
@@ -137,6 +164,11 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     if found(UNSAFE_KEYWORDS).is_some() && !UNSAFE.contains(&path) {
         add("unsafe", format!("`unsafe` outside {}", UNSAFE.join(", ")));
     }
+}
+
+/// Whether `path` is part of the server, the command line tool or a library, other than `files` itself.
+fn is_shipped(path: &str) -> bool {
+    path.starts_with("crates/") && path.contains("/src/") && !path.starts_with("crates/files/")
 }
 
 fn is_test_file(path: &str) -> bool {

@@ -46,6 +46,15 @@ fn length_counts_no_tests() {
 }
 
 #[test]
+fn shipped_code_handles_files_through_one_crate() {
+    assert_eq!(code("std::fs::write(path, secret)?;\n"), [("private-file", 2)]);
+    assert_eq!(code("// public: a pid.\nstd::fs::write(path, pid)?;\n"), []);
+    assert_eq!(code("private::write(path, secret)?;\n"), []);
+    assert_eq!(code("fs::read_to_string(path)?;\n"), [("user-file", 2)]);
+    assert_eq!(rules("xtask/src/a.rs", "//! T.\nFile::create(path)?;\n"), []);
+}
+
+#[test]
 fn only_tests_need_a_reason_to_sleep() {
     assert_eq!(code("std::thread::sleep(d);\n"), []);
     let test = |body: &str| rules("tests/a.rs", &format!("//! T.\n\n{body}"));

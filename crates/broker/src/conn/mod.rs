@@ -147,6 +147,8 @@ pub struct Conn {
     pub(crate) has_caller: AtomicBool,
     /// Whether the other server enforces grants.
     pub(crate) checks_grants: AtomicBool,
+    /// Whether the other server is told who has sent an API request.
+    pub(crate) reads_requester: AtomicBool,
     closed: AtomicBool,
     /// Whether the client has logged in and joined an account.
     pub is_logged_in: AtomicBool,
@@ -213,6 +215,7 @@ impl Conn {
             has_response_permissions: AtomicBool::new(false),
             has_caller: AtomicBool::new(false),
             checks_grants: AtomicBool::new(false),
+            reads_requester: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             is_logged_in: AtomicBool::new(false),
             accepts_async_info: AtomicBool::new(false),

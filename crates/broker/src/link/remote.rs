@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use natterjack_config::Tls;
@@ -141,6 +142,7 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
 pub(crate) fn record_features(broker: &Broker, conn: &Conn, info: &RouteInfo) {
     conn.set_supports_tracing(announces_tracing(info));
     conn.set_checks_grants(info.nj_grants);
+    conn.reads_requester.store(info.nj_requester, Ordering::Relaxed);
     // Natterjack servers need headers for their own requests, whatever their clients may use.
     conn.set_headers(info.nj_trace || (info.headers && !broker.options.no_header_support));
 }

@@ -70,7 +70,11 @@ impl TaggedRequest {
         Some(Self::new(message, &[(HEADER, Some(limits))], |_| false))
     }
 
-    fn new(message: &Routed<'_>, fields: &[(&str, Option<Vec<u8>>)], is_forged: fn(&[u8]) -> bool) -> Self {
+    pub(super) fn new(
+        message: &Routed<'_>,
+        fields: &[(&str, Option<Vec<u8>>)],
+        is_forged: fn(&[u8]) -> bool,
+    ) -> Self {
         let mut own = Vec::new();
         Headers::new(message.headers()).copy_without(&mut own, is_forged);
         // First in the block, so that nothing in the sender's headers can hide them.
@@ -81,7 +85,11 @@ impl TaggedRequest {
             }
         }
         body.extend_from_slice(&own[VERSION_LINE.len()..]);
-        headers::finish(&mut body);
+        if body == VERSION_LINE {
+            body.clear();
+        } else {
+            headers::finish(&mut body);
+        }
         let headers_len = body.len();
         body.extend_from_slice(message.payload());
         Self { headers_len, body }
@@ -120,7 +128,10 @@ impl Routed<'_> {
     /// Whether this message on `to`, a subject of JetStream, has or needs headers about its sender.
     #[inline]
     pub(super) fn concerns_sender(&self, to: &[u8]) -> bool {
-        self.from.is_some_and(|from| from.has_caller()) || creates_consumers(to) || self.names_caller(to)
+        self.from.is_some_and(|from| from.has_caller())
+            || creates_consumers(to)
+            || self.names_caller(to)
+            || self.requester_header(to).is_some()
     }
 
     /// Whether an import that renames `from` to `to` would take this message past the grants of its publisher.
@@ -175,6 +186,9 @@ impl Dispatcher {
     /// Like [`Self::route_to`], for a message that [concerns its sender](Routed::concerns_sender).
     #[inline(never)]
     pub(super) fn route_request(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
+        if let Some(described) = message.requester_header(to) {
+            return self.route_described(to, group, message, described);
+        }
         let tagged = TaggedRequest::of_sender(to, message);
         let message = &tagged.as_ref().map_or(*message, |tagged| tagged.apply(message));
         if !message.names_caller(to) {

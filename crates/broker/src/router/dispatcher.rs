@@ -10,6 +10,7 @@ use natterjack_net::mailbox::Backpressure;
 use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::transform::Mapping;
 
+use super::requester::Requester;
 use super::sub::SubRef;
 use super::trace::Trace;
 use super::{ACK_PREFIX, RemoteReceiver};
@@ -86,6 +87,8 @@ pub struct Dispatcher {
     pub backpressure: Option<Arc<Backpressure>>,
     /// Trace of the current message, if it has one.
     pub trace: Option<Box<Trace>>,
+    /// Who has sent the current API request, if that came over a route or gateway.
+    pub(super) remote_requester: Requester,
     /// Reusable match result for single-use subjects.
     pub(super) match_buffer: MatchSet<SubRef>,
     pub(super) head: Vec<u8>,
@@ -140,6 +143,7 @@ impl Dispatcher {
             stalled: None,
             backpressure: None,
             trace: None,
+            remote_requester: Requester::Unknown,
             match_buffer: MatchSet::default(),
             head: Vec::new(),
             tail: Vec::new(),

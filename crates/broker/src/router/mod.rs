@@ -13,6 +13,7 @@ pub mod no_responders;
 mod private_inbox;
 mod redirect;
 pub(crate) mod request_info;
+pub mod requester;
 pub mod sender;
 pub mod sub;
 pub mod trace;
@@ -270,6 +271,11 @@ impl Dispatcher {
             && let Some(limited) = TaggedRequest::with_limits(to, message, &leaf.rules.enforced().subscribe)
         {
             return self.forward_unchanged(to, next_hop, queues, &limited.apply(message));
+        }
+        if is_meta_request(to)
+            && let Some(described) = self.describe_requester(to, next_hop, message)
+        {
+            return self.forward_unchanged(to, next_hop, queues, &described.apply(message));
         }
         self.forward_unchanged(to, next_hop, queues, message);
     }

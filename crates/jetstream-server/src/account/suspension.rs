@@ -38,12 +38,12 @@ impl JsAccount {
         for stream in in_memory.cloned() {
             let account = Arc::clone(self);
             tokio::spawn(async move {
-                let name = &stream.name;
-                if let Err(error) = account.delete_stream(&stream).await {
-                    tracing::error!(
-                        "Stream '{} > {name}' could not be removed: {error}",
-                        account.account.name
-                    );
+                let name = format!("{} > {}", account.account.name, stream.name);
+                match account.delete_stream(&stream).await {
+                    Ok(()) => tracing::info!(
+                        "Memory stream '{name}' was deleted: its account has no JetStream any more"
+                    ),
+                    Err(error) => tracing::error!("Stream '{name}' could not be removed: {error}"),
                 }
             });
         }

@@ -45,6 +45,7 @@ impl ApiTask {
             return false;
         }
         if self.account.is_enabled() {
+            request.change.iter().for_each(|change| change.start());
             return true;
         }
         // For a step-down, nats-server checks the stream before the account.

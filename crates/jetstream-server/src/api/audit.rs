@@ -1,11 +1,11 @@
 //! API advisories: stream actions, snapshots and restores, and the audit event of each request. They are built only if
 //! their subject has interest.
 
+mod changes;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_broker::conn::Conn;
-use natterjack_broker::system;
 use natterjack_jetstream::Effects as _;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX, ClientInfo};
@@ -14,26 +14,28 @@ use natterjack_jsapi::stream::StreamState;
 use natterjack_net::clock;
 use natterjack_subject::names::nuid;
 
-use super::Request;
+pub(super) use self::changes::Change;
+use super::{Request, StreamApiRequest};
 use crate::account::JsAccount;
 use crate::stream::outbox::Outbox;
 
 const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
 
-/// Describes the client of a request for advisories.
-pub(super) fn client_info(conn: Option<&Conn>, account: &JsAccount) -> ClientInfo {
-    let server = account.jetstream.host.name().to_owned();
-    match conn {
-        Some(conn) => ClientInfo {
-            server,
-            rtt: conn.round_trip_ns.load(Ordering::Relaxed),
-            ..system::client_info(conn)
+/// Describes the client of a request for advisories. Of one that came through an import, only its account is named.
+fn client_info(request: &Request, account: &JsAccount) -> ClientInfo {
+    let (host, name) = (&account.jetstream.host, &*account.account.name);
+    let only = |acc: &str| ClientInfo {
+        acc: acc.to_owned(),
+        server: host.name().to_owned(),
+        ..ClientInfo::default()
+    };
+    match request.requester.client(&host.broker) {
+        Some(client) if client.acc == name => client,
+        Some(client) => ClientInfo {
+            svc: name.to_owned(),
+            ..only(&client.acc)
         },
-        None => ClientInfo {
-            acc: account.account.name.to_string(),
-            server,
-            ..ClientInfo::default()
-        },
+        None => only(name),
     }
 }
 
@@ -50,12 +52,13 @@ pub(super) struct Exchange<'a> {
     pub(super) response: &'a [u8],
 }
 
-/// Counts a handled request if JetStream is enabled, and publishes its audit event. As in nats-server, callers skip
-/// this for message gets and consumer resets.
+/// Counts a handled request if JetStream is enabled, logs its change and publishes its audit event. As in nats-server,
+/// callers skip this for message gets and consumer resets.
 pub(super) fn record_response(outbox: &mut Outbox, account: &JsAccount, request: &Request, response: &[u8]) {
     if account.is_enabled() {
         account.api_total.fetch_add(1, Ordering::Relaxed);
     }
+    request.change.iter().for_each(|change| change.finish(response));
     let exchange = Exchange {
         suffix: &request.suffix,
         // A fill holds stored messages, which subscribers to advisories may have no right to read.
@@ -63,8 +66,17 @@ pub(super) fn record_response(outbox: &mut Outbox, account: &JsAccount, request:
         response,
     };
     publish(outbox, &exchange, |o| {
-        o.field("client", &client_info(request.conn.as_deref(), account));
+        o.field("client", &client_info(request, account));
     });
+}
+
+impl StreamApiRequest {
+    /// Marks a request to create `consumer` as an update, which is logged with its response.
+    pub(super) fn log_update(&mut self, stream: &str, consumer: &str) {
+        let name = format!("{} > {stream} > {consumer}", self.account.account.name);
+        let broker = &self.account.jetstream.host.broker;
+        self.request.change = Some(Change::of_consumer(broker, &self.request.requester, &name));
+    }
 }
 
 /// Counts a failed request if JetStream is enabled.
@@ -136,7 +148,7 @@ impl BackupAdvisories {
             account: Arc::clone(account),
             stream: stream.to_owned(),
             start: clock::wall(),
-            client: client_info(request.conn.as_deref(), account),
+            client: client_info(request, account),
         }
     }
 

@@ -49,10 +49,7 @@ impl Request {
 
     /// Logs an invalid body and returns its API error.
     fn invalid_json(&self, why: &impl Display) -> ApiError {
-        let account = self
-            .conn
-            .as_ref()
-            .map(|conn| Arc::clone(&conn.state.lock().account));
+        let account = self.conn().map(|conn| Arc::clone(&conn.state.lock().account));
         let account = account.as_ref().map_or("", |account| &account.name);
         let subject = format!("{API_PREFIX}{}", self.suffix);
         tracing::warn!("Invalid JetStream request '{account} > {subject}': {why}");
@@ -74,7 +71,12 @@ impl Request {
 
     /// Bytes that the request counts for in the mailbox.
     pub(super) fn weight(&self) -> usize {
-        self.suffix.len() + self.reply.len() + self.body.len() + self.rights.size() + 256
+        self.suffix.len()
+            + self.reply.len()
+            + self.body.len()
+            + self.rights.size()
+            + self.requester.size()
+            + 256
     }
 
     /// Whether the body is empty or an object without fields.

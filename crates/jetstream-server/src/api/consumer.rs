@@ -3,7 +3,7 @@
 use natterjack_grants::Refusal;
 use natterjack_jetstream::consumer::check_group_name;
 use natterjack_jetstream::{Command, Outcome};
-use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::request::{ConsumerList, Pause, Reset, Unpin};
 use natterjack_jsapi::subjects::API_PREFIX;
@@ -208,6 +208,12 @@ impl StreamApiRequest {
             Ok(id) => id,
             Err(error) => return self.finish(&mut task.cx, Err(error)),
         };
+        // Clients delete one such consumer for each watcher or listing, and nothing is lost with it.
+        let is_disposable =
+            |config: &ConsumerConfig| config.durable_name.is_empty() && config.ack_policy == AckPolicy::None;
+        if task.cx.group.consumers().config(id).is_some_and(is_disposable) {
+            self.request.change.iter().for_each(|change| change.dismiss());
+        }
         task.change_consumer(Command::ConsumerDelete { id }, move |task, outcome| {
             let result = match outcome {
                 Outcome::Failed(why) => Err(errors::consumer_create(why)),
@@ -258,7 +264,7 @@ impl StreamApiRequest {
     pub(super) fn consumer_reset(self, task: &mut StreamTask, name: &str) {
         // A reset of a missing consumer gets no response.
         let Ok(id) = Self::lookup(&mut task.cx, name) else {
-            return;
+            return self.request.change.iter().for_each(|change| change.dismiss());
         };
         // A reset may start at the ack floor, so it needs the consumer's exact state.
         if task.cx.group.consumer_group(id).is_some() {
@@ -301,6 +307,7 @@ impl StreamApiRequest {
             response::reset_refused(&mut out, &error);
             out
         });
+        self.request.change.iter().for_each(|change| change.finish(&out));
         // A client that sent a stream identity gets this stream's, to compare the two.
         let expected = self.request.stream_identity.as_ref();
         let block = expected.map_or_else(Vec::new, |_| self.identity_headers(cx));

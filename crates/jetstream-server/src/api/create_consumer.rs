@@ -326,6 +326,9 @@ impl ConsumerCreation {
                 self.reset_for_source(task, id);
             }
             Ok(Admitted::Proposed(command)) => {
+                if let Command::ConsumerUpdate { config, .. } = &command {
+                    self.api.log_update(&cx.stream.name, name_in(config));
+                }
                 let create = if is_reader { start_reader } else { propose_consumer };
                 create(
                     task,

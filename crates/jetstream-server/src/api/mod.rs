@@ -27,11 +27,12 @@ mod template;
 use std::pin::pin;
 use std::sync::Arc;
 
-use natterjack_broker::conn::Conn;
+use natterjack_broker::conn::{Conn, Kind};
 use natterjack_broker::link::api_interest::is_stream_request;
 use natterjack_broker::preempt;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::requester::Requester;
 use natterjack_broker::router::sub::Service;
 use natterjack_jetstream::has_api_level;
 use natterjack_jsapi::extensions::incoming::FILL;
@@ -76,8 +77,9 @@ pub(super) struct Request {
     stream_identity: Option<String>,
     /// Last sequence that the requesting mirror or source has stored.
     copied_seq: Option<u64>,
-    /// The requesting client, if it is connected to this server.
-    conn: Option<Arc<Conn>>,
+    requester: Requester,
+    /// The log line, if the request deletes or changes something.
+    change: Option<Arc<audit::Change>>,
     /// What the requester may do.
     rights: Rights,
     /// The requester's cluster, if it is not this one.
@@ -89,6 +91,14 @@ pub(super) struct Request {
 }
 
 impl Request {
+    /// The requesting client, if it is connected to this server.
+    fn conn(&self) -> Option<&Arc<Conn>> {
+        match &self.requester {
+            Requester::Local(conn) if conn.kind() != Kind::Leaf => Some(conn),
+            _ => None,
+        }
+    }
+
     fn is_fill(&self) -> bool {
         self.suffix.starts_with(FILL)
     }
@@ -103,7 +113,8 @@ impl Request {
             is_level_supported: true,
             stream_identity: None,
             copied_seq: None,
-            conn: None,
+            requester: Requester::Server,
+            change: None,
             rights: Rights::default(),
             origin_cluster: None,
             claim: None,
@@ -156,15 +167,24 @@ impl Service for ApiService {
         if let Err(refusal) = rights.check(|caller| caller.check_subject(message.subject).map(drop)) {
             return dispatcher.refuse(message, refusal);
         }
+        let suffix = String::from_utf8_lossy(suffix).into_owned();
+        let (requester, account) = (dispatcher.requester_of(message), &self.account.account.name);
         let mut request = Request {
-            suffix: String::from_utf8_lossy(suffix).into_owned(),
+            change: audit::Change::of_call(
+                &dispatcher.broker,
+                account,
+                &requester,
+                &suffix,
+                message.payload(),
+            ),
+            suffix,
             // A request without a reply subject is still executed.
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),
             is_level_supported: has_api_level(message.headers()),
             stream_identity: stream_identity(message.headers()),
             copied_seq: copied_seq(message.headers()),
-            conn: message.from.cloned(),
+            requester,
             rights,
             origin_cluster: dispatcher.cluster_of(message),
             claim: None,

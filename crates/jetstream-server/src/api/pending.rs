@@ -51,7 +51,7 @@ impl PendingChanges {
         work: impl Future<Output = Result<Vec<u8>, ApiError>> + Send + 'static,
     ) {
         let (request, stream) = (request.clone(), stream.to_owned());
-        self.owners.push((stream.clone(), request.conn.clone()));
+        self.owners.push((stream.clone(), request.conn().cloned()));
         let finished = catch_async(work).map(move |response| Finished {
             request,
             stream,
@@ -77,7 +77,7 @@ impl PendingChanges {
             }
             // A client sees its own changes, even if it has not waited for their responses.
             ApiCall::Info | ApiCall::StreamNames | ApiCall::StreamList => {
-                let client = request.conn.as_ref().map(Arc::as_ptr);
+                let client = request.conn().map(Arc::as_ptr);
                 self.owners
                     .iter()
                     .any(|(_, conn)| conn.as_ref().map(Arc::as_ptr) == client)

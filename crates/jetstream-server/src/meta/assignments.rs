@@ -135,7 +135,7 @@ impl Assignments<'_> {
     /// assignment.
     ///
     /// # Errors
-    /// 10008 without a leader.
+    /// 10008 without a leader. A move is cancelled even then, and the meta state supplies the info.
     pub(crate) async fn info_after_change(
         self,
         group_id: u64,
@@ -151,6 +151,8 @@ impl Assignments<'_> {
             change,
         };
         let reply = await_leader(self.node, &assigned, &request, LEADER_TIMEOUT).await;
-        reply.ok_or(errors::CLUSTER_NOT_AVAIL)
+        let is_cancelled = matches!(change, StreamChange::MoveCancelled);
+        let offline = || is_cancelled.then(|| self.node.view().offline_cancellation(&assigned));
+        reply.or_else(offline).ok_or(errors::CLUSTER_NOT_AVAIL)
     }
 }

@@ -218,6 +218,22 @@ impl ClusterView<'_> {
 
     /// The list entry of a stream whose peers are all offline. The meta state has only its config.
     pub(crate) fn offline_stream_info(self, assigned: &Assigned) -> Vec<u8> {
+        let (info, group) = self.assigned_info(assigned);
+        json::to_vec(&InGroup::new(info, &group))
+    }
+
+    /// The response to a cancelled move that has returned its stream to offline servers.
+    pub(crate) fn offline_cancellation(self, assigned: &Assigned) -> String {
+        let ((info, group), mut out) = (self.assigned_info(assigned), Vec::new());
+        response::record(
+            &mut out,
+            "stream_cancel_move_response",
+            &InGroup::new(info, &group),
+        );
+        String::from_utf8_lossy(&out).into_owned()
+    }
+
+    fn assigned_info(self, assigned: &Assigned) -> (StreamInfo, GroupInfo) {
         let info = StreamInfo {
             config: assigned.config.clone(),
             created: assigned.created,
@@ -229,7 +245,7 @@ impl ClusterView<'_> {
         group.name = self.meta.cluster_name();
         group.raft_group = assigned.raft_group();
         group.replicas = peer_infos(members, None, &Status::default(), &self.meta.peers.all());
-        json::to_vec(&InGroup::new(info, &group))
+        (info, group)
     }
 
     /// Lists the stream `name` and its mirrors, with those in `client_cluster` first. Empty if it has no mirrors.

@@ -8,7 +8,7 @@ use super::admin::has_one_replica;
 use super::deliver::{Budget, StopReason};
 use super::persistence::delta;
 use crate::clock::Now;
-use crate::effect::Effects;
+use crate::effect::{Effects, Level};
 
 /// Maximum number of messages that a consumer delivers in one turn.
 const TURN_MESSAGES: usize = 64;
@@ -141,6 +141,9 @@ impl Consumers {
                 // If the deletion fails, it is retried after another inactive threshold.
                 consumer.idle_since = Some(now.mono_ns);
                 inactive.push(id);
+                if !consumer.config.durable_name.is_empty() {
+                    consumer.log(Level::Notice, "is deleted by its inactive_threshold", fx);
+                }
             }
             self.reschedule(id, now);
         }

@@ -227,6 +227,9 @@ pub struct RouteInfo {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_grants: bool,
+    /// Whether it reads and removes the header `Natterjack-Requester` of an API request. Only Natterjack sends it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_requester: bool,
 }
 
 impl RouteInfo {

@@ -327,9 +327,9 @@ fn a_removal_gives_up_a_moving_stream_only_after_the_move_is_cancelled() -> Outc
             })
             .await?;
             if is_given_up {
-                // The stream is offline then, so there is no info to answer with.
+                // The stream is offline then, so the answer comes from the meta state.
                 let answer = api(&admin, "ACCOUNT.STREAM.CANCEL_MOVE.A.S", "{}").await?;
-                assert_eq!(answer["error"]["err_code"], 10008, "{answer}");
+                assert_eq!(answer["config"]["name"], "S", "{answer}");
                 return remove(&servers[(source + 1) % 3], source).await;
             }
             servers[source].restart().await?;

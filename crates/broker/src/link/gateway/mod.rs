@@ -204,6 +204,7 @@ impl Gateways {
         info.gateway_url = url;
         (info.gateway_nrp, info.gateway_iom) = (true, true);
         (info.nj_trace, info.nj_api_interest, info.nj_grants) = (true, true, true);
+        info.nj_requester = true;
         if let Some(peers) = broker.peers.get() {
             info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;

@@ -46,6 +46,7 @@ impl Cluster {
         info.nj_trace = true;
         info.nj_api_interest = true;
         info.nj_grants = true;
+        info.nj_requester = true;
         if let Some(peers) = broker.peers.get() {
             info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;

@@ -79,7 +79,7 @@ impl PendingResponse {
 
     /// The server of this cluster on which the requester subscribes to the response.
     fn requester_server(&self) -> Option<ServerId> {
-        if self.request.conn.is_some() {
+        if self.request.conn().is_some() {
             return Some(self.node.peers.me());
         }
         let found = self.account.account.sublist.read().matches(&self.request.reply);
@@ -175,6 +175,9 @@ impl PendingResponse {
         };
         let reply = await_leader(&*self.node, &assigned, &request, LEADER_TIMEOUT);
         let Some(text) = reply.await else {
+            if matches!(change, StreamChange::MoveCancelled) {
+                return self.respond(self.node.view().offline_cancellation(&assigned).as_bytes());
+            }
             let (account, name) = (&assigned.account, &assigned.config.name);
             return tracing::warn!(
                 "Stream '{account} > {name}' has no leader yet: the request gets no response"

@@ -55,6 +55,8 @@ struct SystemRequest {
     /// Whether a server of another cluster sent the request on behalf of an account. Only servers with that account's
     /// streams respond.
     is_forwarded: bool,
+    /// The log line, if the request deletes or changes something.
+    change: Option<Arc<audit::Change>>,
 }
 
 impl SystemRequest {
@@ -89,8 +91,17 @@ struct SystemService(Arc<Mailbox<SystemQueue>>);
 impl Service for SystemService {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let suffix = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
+        let suffix = String::from_utf8_lossy(suffix).into_owned();
+        let (requester, account) = (dispatcher.requester_of(message), &dispatcher.account.name);
         let request = SystemRequest {
-            suffix: String::from_utf8_lossy(suffix).into_owned(),
+            change: audit::Change::of_call(
+                &dispatcher.broker,
+                account,
+                &requester,
+                &suffix,
+                message.payload(),
+            ),
+            suffix,
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),
             has_headers: !message.headers().is_empty(),
@@ -428,6 +439,7 @@ impl SystemApiTask {
     fn respond(&mut self, request: &SystemRequest, client_json: &[u8], json: &[u8]) {
         // nats-server sends this response with an empty reply subject.
         self.outbox.send(&request.reply, Some(b""), &[], json);
+        request.change.iter().for_each(|change| change.finish(json));
         let exchange = audit::Exchange {
             suffix: &request.suffix,
             body: &request.body,

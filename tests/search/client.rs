@@ -255,6 +255,10 @@ impl Client {
                 headers: String::from_utf8_lossy(headers).into_owned(),
                 body: body.to_vec(),
             };
+            // Clients would take such a delivery for the server's own answer.
+            if message.reply.starts_with("$JS.ACK.") && !message.status().is_empty() {
+                return Err(invalid());
+            }
             self.buffer.drain(..end + 3 + total);
             return Ok(Some(message));
         }

@@ -185,6 +185,7 @@ impl Round {
             self.settle()?;
         }
         self.servers.check_log_lines()?;
+        self.servers.check_stores_are_private()?;
         self.servers.check_processes()
     }
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -265,15 +266,39 @@ impl Servers {
         servers.try_for_each(|server| check_panic(server, &server.log()?))
     }
 
-    /// Checks that no server has copied a long text from a request into its log.
+    /// Checks that no server has copied a long text or a control character from a request into its log.
     pub(crate) fn check_log_lines(&self) -> Checked {
         for server in &self.servers {
-            if let Some(line) = server.log()?.lines().find(|line| line.len() > LOG_LINE_BYTES_MAX) {
+            for line in server.log()?.split_terminator('\n') {
+                let title = match line {
+                    _ if line.len() > LOG_LINE_BYTES_MAX => "a long log line",
+                    _ if line.contains(char::is_control) => "a control character in the log",
+                    _ => continue,
+                };
                 return Err(Finding::new(
-                    "a long log line",
-                    &line[..line.floor_char_boundary(200)],
+                    title,
+                    line[..line.floor_char_boundary(200)].escape_debug(),
                 ));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that other users of the machine have no access to anything that a server has stored.
+    pub(crate) fn check_stores_are_private(&self) -> Checked {
+        let mut paths = Vec::from_iter((0..self.count()).map(|index| self.store(index).join("jetstream")));
+        while let Some(path) = paths.pop() {
+            // The server deletes files meanwhile.
+            if path.metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0) {
+                return Err(Finding::new("a stored file is open to others", path.display()));
+            }
+            paths.extend(
+                path.read_dir()
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .map(|entry| entry.path()),
+            );
         }
         Ok(())
     }

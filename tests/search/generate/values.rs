@@ -28,7 +28,7 @@ pub(crate) const SPECIAL_SUBJECTS: &[&str] = &[
 const FRAGMENTS: &[&str] = &[
     "", " ", "a b", "\t", "\r", "\n", "\r\n", "\0", "\x0b", "\x0c", "\x7f", "\u{85}", "\u{a0}", "\u{2028}", "é", "😀", NOT_UTF8, "\"", "\\",
     "*", ">", ".", "..", ".*", ".>", ".>.x", "*.*", "*.*.*", "*x", "/", "../../x", "%s", "@", "$0", "$1", "$9", "{{", "{{}}", "$JS.API.>",
-    "$JS.EVENT.>", "$SYS.>", "in.>", "out.>",
+    "$JS.EVENT.>", "$SYS.>", "in.>", "out.>", "\x1b[2J",
 ];
 #[rustfmt::skip]
 const TRANSFORMS: &[&str] = &[

@@ -1,11 +1,12 @@
-//! `context`: shows, saves and selects contexts. `context.rs` handles their files.
+//! `context`: shows, saves and selects contexts. `context/store.rs` handles their files.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use natterjack_client::ConnectOptions;
+use serde_json::json;
 
-use crate::connect::{self, without_password};
+use crate::connect;
 use crate::context::{Context, Store};
 use crate::input::{edit, prompt};
 use crate::session::Session;
@@ -22,13 +23,18 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "context add" => {
             let name = args.require("name")?;
-            let context = store.load(name).unwrap_or_default();
+            let context = if store.has(name)? {
+                let hint = "nothing was changed; repair the context with `context edit`, or remove it with `context rm`";
+                store.load(name).context(hint)?
+            } else {
+                Context::default()
+            };
             save(session, &store, name, context)?;
             show(session, &store, name, true).await
         }
         "context copy" => {
             let name = args.require("name")?;
-            if store.names().iter().any(|known| known == name) {
+            if store.has(name)? {
                 bail!("context {name:?} already exists");
             }
             save(session, &store, name, store.load(args.require("source")?)?)?;
@@ -36,15 +42,16 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "context edit" => {
             let name = args.require("name")?;
-            store.load(name)?;
-            edit::file(&store.path(name)?)?;
-            store.load(name)?;
+            let path = store.existing_path(name)?;
+            edit::file(&path)?;
+            // An editor may have replaced the file.
+            natterjack_files::private::restrict(&path)?;
             show(session, &store, name, false).await
         }
         "context ls" => list(session, &store),
         "context rm" => {
             let name = args.require("name")?;
-            store.load(name)?;
+            store.existing_path(name)?;
             session.confirm(&format!("remove context {name}"))?;
             store.remove(name)
         }
@@ -58,17 +65,11 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             show(session, &store, &name, false).await
         }
         "context previous" => {
-            let name = store.previous().context("there is no previous context")?;
+            let name = store.previous()?.context("there is no previous context")?;
             store.select(Some(&name))?;
             show(session, &store, &name, false).await
         }
-        "context unselect" => match store.selected() {
-            Some(name) => {
-                store.select(None)?;
-                Ok(outln!(session, "Unselected the {name:?} context")?)
-            }
-            None => Ok(()),
-        },
+        "context unselect" => unselect(session, &store),
         "context info" => {
             show(
                 session,
@@ -83,30 +84,46 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
+fn unselect(session: &Session, store: &Store) -> anyhow::Result<()> {
+    let selected = match store.selected() {
+        Ok(None) => return Ok(()),
+        Ok(Some(name)) => format!("the {name:?} context"),
+        Err(_) => "an unreadable selection".to_owned(),
+    };
+    store.select(None)?;
+    Ok(outln!(session, "Unselected {selected}")?)
+}
+
 fn named_or_selected(session: &Session, store: &Store) -> anyhow::Result<String> {
-    let given = session.args.non_empty("name").map(str::to_owned);
-    given
-        .or_else(|| store.selected())
-        .context("no context is selected; specify one by name")
+    let args = &session.args;
+    match args.non_empty("name").or_else(|| args.non_empty("context")) {
+        Some(name) => Ok(name.to_owned()),
+        None => store
+            .selected()?
+            .context("no context is selected; specify one by name"),
+    }
+}
+
+/// Reads a context for display, without its secrets unless `--show-secrets` is set.
+fn load_shown(session: &Session, store: &Store, name: &str) -> anyhow::Result<Context> {
+    let context = store.load(name)?;
+    Ok(if session.args.is_on("show-secrets") {
+        context
+    } else {
+        context.redacted()
+    })
 }
 
 /// Saves `context` with the command-line overrides applied.
 fn save(session: &Session, store: &Store, name: &str, mut context: Context) -> anyhow::Result<()> {
     let args = &session.args;
-    context.apply(args);
+    context.update(args)?;
+    context.login.make_paths_absolute();
     if let Some(description) = args.text("description") {
         description.clone_into(&mut context.description);
     }
     if args.is_on("embed") {
-        for field in [&mut context.creds, &mut context.nkey] {
-            if !field.is_empty() && !field.starts_with("data:") {
-                let text = std::fs::read(field.as_str()).with_context(|| field.clone())?;
-                *field = format!(
-                    "data:;base64,{}",
-                    base64::Engine::encode(&base64::engine::general_purpose::STANDARD, text)
-                );
-            }
-        }
+        context.login.embed()?;
     }
     store.save(name, &context)?;
     if args.is_on("select") {
@@ -125,13 +142,19 @@ fn list(session: &Session, store: &Store) -> anyhow::Result<()> {
         return Ok(());
     }
     if session.out.json {
-        let contexts: Vec<Context> = names.iter().filter_map(|name| store.load(name).ok()).collect();
-        return session.out.json(&serde_json::to_value(contexts)?);
+        let entry = |name: &String| match load_shown(session, store, name) {
+            Ok(context) => json!(context),
+            Err(error) => json!({"name": name, "error": format!("{error:#}")}),
+        };
+        return session.out.json(&names.iter().map(entry).collect());
     }
     if names.is_empty() {
         return Ok(outln!(session, "No known contexts")?);
     }
-    let selected = store.selected();
+    let selected = store.selected().unwrap_or_else(|error| {
+        log(format_args!("The selection cannot be read: {error:#}"));
+        None
+    });
     let mut table = Table::new("Known Contexts", &["Name", "Description"]);
     for name in names {
         let mark = if selected.as_deref() == Some(&name) {
@@ -148,40 +171,25 @@ fn list(session: &Session, store: &Store) -> anyhow::Result<()> {
 }
 
 async fn show(session: &Session, store: &Store, name: &str, should_connect: bool) -> anyhow::Result<()> {
-    let context = store.load(name)?;
+    let context = load_shown(session, store, name)?;
     if session.out.json {
         return session.out.json(&serde_json::to_value(&context)?);
     }
     let mut sheet = Sheet::new(format!("NATS Configuration Context {name:?}"));
-    let secret = |secret: &String| if secret.is_empty() { "" } else { "*" };
-    let url = without_password(&context.url);
+    let login = &context.login;
     for (label, value) in [
-        ("Description", context.description.as_str()),
-        ("Server URLs", &url),
+        ("Description", &context.description),
+        ("Server URLs", &context.url),
         ("SOCKS5 Proxy", &context.socks_proxy),
-        ("Username", &context.user),
-        ("Password", secret(&context.password)),
-        ("Token", secret(&context.token)),
-        (
-            "Credentials",
-            if context.creds.starts_with("data:") {
-                "embedded"
-            } else {
-                &context.creds
-            },
-        ),
-        (
-            "NKey",
-            if context.nkey.starts_with("data:") {
-                "embedded"
-            } else {
-                &context.nkey
-            },
-        ),
-        ("User JWT", secret(&context.user_jwt)),
-        ("User Seed", secret(&context.user_seed)),
-        ("Certificate", &context.cert),
-        ("Key", &context.key),
+        ("Username", &login.user),
+        ("Password", &login.password),
+        ("Token", &login.token),
+        ("Credentials", &login.creds),
+        ("NKey", &login.nkey),
+        ("User JWT", &login.user_jwt),
+        ("User Seed", &login.user_seed),
+        ("Certificate", &login.cert),
+        ("Key", &login.key),
         ("CA", &context.ca),
         ("JS API Prefix", &context.jetstream_api_prefix),
         ("JS Event Prefix", &context.jetstream_event_prefix),
@@ -194,7 +202,7 @@ async fn show(session: &Session, store: &Store, name: &str, should_connect: bool
     sheet.row("Path", store.path(name)?.display().to_string());
     let mut failure = None;
     if should_connect {
-        match test_connection(&context).await {
+        match test_connection(name).await {
             Ok(()) => sheet.row("Connection", "OK"),
             Err(error) => {
                 sheet.row("Connection", Cell::from(format!("{error:#}")));
@@ -213,13 +221,9 @@ async fn show(session: &Session, store: &Store, name: &str, should_connect: bool
     }
 }
 
-async fn test_connection(context: &Context) -> anyhow::Result<()> {
-    let mut context = context.clone();
-    if context.url.is_empty() {
-        "nats://127.0.0.1:4222".clone_into(&mut context.url);
-    }
+async fn test_connection(name: &str) -> anyhow::Result<()> {
     let client = connect::open(
-        &context,
+        &Context::saved(name)?,
         ConnectOptions::new()
             .connect_timeout(CONNECT_TIMEOUT)
             .reconnect_attempts(0),
@@ -236,7 +240,8 @@ async fn validate(session: &Session, store: &Store) -> anyhow::Result<()> {
         .map_or_else(|| store.names(), |name| vec![name.to_owned()]);
     let mut failed = Vec::new();
     for name in names {
-        if let Err(error) = show(session, store, &name, session.args.is_on("connect")).await {
+        let shown = show(session, store, &name, session.args.is_on("connect")).await;
+        if let Err(error) = shown.and_then(|()| store.load(&name)?.check()) {
             outln!(session, "{name}: {error:#}")?;
             failed.push(name);
         }

@@ -11,6 +11,7 @@ mod consumer;
 mod context;
 mod contexts;
 mod doctor;
+mod files;
 mod ids;
 mod input;
 mod jetstream;
@@ -36,19 +37,21 @@ use std::process::ExitCode;
 
 use input::args::Args;
 use session::Session;
-use view::output::{colorize, write_stderr};
+use view::Styled;
+use view::output::{draw_stderr, write_stderr};
 
 fn main() -> ExitCode {
     let args = match Args::parse(std::env::args_os().skip(1).collect()) {
         Ok(args) => args,
-        Err(usage) => {
-            // `--help` and `--version` also arrive here. A failure to print cannot be reported.
-            drop(usage.print());
-            return if usage.use_stderr() {
-                ExitCode::FAILURE
-            } else {
-                ExitCode::SUCCESS
-            };
+        // It may quote an argument, so it is escaped.
+        Err(usage) if usage.use_stderr() => {
+            write_stderr(usage.render());
+            return ExitCode::FAILURE;
+        }
+        Err(help_or_version) => {
+            // A failure to print cannot be reported.
+            drop(help_or_version.print());
+            return ExitCode::SUCCESS;
         }
     };
     match execute(args) {
@@ -56,7 +59,11 @@ fn main() -> ExitCode {
         // The reader of the output, such as `head`, closed the pipe.
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            write_stderr(format_args!("{}: {error:#}\n", colorize("natterjack", "red")));
+            draw_stderr(
+                Styled::default()
+                    .colored("natterjack", "red")
+                    .push(format_args!(": {error:#}\n")),
+            );
             ExitCode::FAILURE
         }
     }

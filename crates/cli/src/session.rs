@@ -46,7 +46,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(args: Args) -> anyhow::Result<Self> {
-        let context = Context::resolve(&args)?;
+        let context = Context::resolve(&args);
         let timeout = args
             .duration("timeout")?
             .map_or(5_000_000_000, natterjack_jsapi::Nanos::as_u64);
@@ -72,7 +72,7 @@ impl Session {
 
     /// Opens a connection to the JetStream of the saved context `name`.
     pub(crate) async fn jetstream_of(&self, name: &str) -> anyhow::Result<natterjack_client::JetStream> {
-        let context = crate::context::Store::open()?.load(name)?;
+        let context = Context::saved(name)?;
         let client = self.connect_to(&context).await?;
         Ok(natterjack_client::JetStream::new(client).with_api_prefix(&context.api_prefix()))
     }

@@ -14,6 +14,7 @@ mod notes;
 mod operators;
 mod permissions;
 mod proxies;
+mod safety;
 mod support;
 mod terminal;
 mod tool;

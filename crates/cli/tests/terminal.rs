@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use crate::support::Server;
 use crate::tool::{json, ok};
 
-struct Terminal {
+pub(crate) struct Terminal {
     child: Child,
     output: Receiver<Vec<u8>>,
 }
 
 impl Terminal {
-    fn start(server: &Server, line: &str) -> Self {
+    pub(crate) fn start(server: &Server, line: &str) -> Self {
         let mut child = Command::new("python3")
             .args([
                 "-c",
@@ -38,7 +38,7 @@ impl Terminal {
     }
 
     /// Waits for `text`, types `keys`, and returns what was printed since the last call.
-    fn answer(&mut self, text: &str, keys: &str) -> String {
+    pub(crate) fn answer(&mut self, text: &str, keys: &str) -> String {
         let (mut screen, deadline) = (String::new(), Instant::now() + Duration::from_secs(30));
         while !screen.contains(text) {
             let more = self

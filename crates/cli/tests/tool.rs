@@ -66,7 +66,7 @@ pub(crate) fn json(server: &Server, line: &str) -> serde_json::Value {
     serde_json::from_str(&ok(server, line)).unwrap()
 }
 
-fn words(line: &str) -> Vec<String> {
+pub(crate) fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
     let mut was_quoted = false;

@@ -8,6 +8,7 @@ use std::io::{BufReader, Read, Write};
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use natterjack_files::private;
 use serde_json::{Map, Value, json};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, DateTime, ZipArchive, ZipWriter};
@@ -102,7 +103,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn create(path: &str) -> anyhow::Result<Self> {
-        let file = File::create(path).with_context(|| path.to_owned())?;
+        let file = private::create(path).with_context(|| path.to_owned())?;
         let now = Timestamp::now().to_zoned(TimeZone::UTC);
         let part = |part: i8| u8::try_from(part).unwrap_or(0);
         let time = DateTime::from_date_and_time(

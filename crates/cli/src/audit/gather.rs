@@ -297,7 +297,9 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let target = match args.non_empty("output") {
         Some(file) => file.to_owned(),
         None => {
-            let file = std::env::temp_dir().join(format!("audit-archive-{seconds}.zip"));
+            // Another user could have prepared a file with a predictable name.
+            let file =
+                std::env::temp_dir().join(format!("audit-archive-{seconds}-{}.zip", crate::ids::unique()));
             file.to_str()
                 .context("the path of the temporary directory is not valid UTF-8")?
                 .to_owned()

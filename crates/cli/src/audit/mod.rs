@@ -12,7 +12,9 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
+use crate::files;
 use crate::session::Session;
+use crate::view::Styled;
 use crate::view::Table;
 use archive::Archive;
 
@@ -49,8 +51,8 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let report: Value = match (args.non_empty("load"), args.non_empty("archive")) {
         (Some(file), _) => {
-            let text = std::fs::read(file).with_context(|| file.to_owned())?;
-            serde_json::from_slice(&text).with_context(|| format!("{file} is not an audit report"))?
+            let text = files::read_text(file)?;
+            serde_json::from_str(&text).with_context(|| format!("{file} is not an audit report"))?
         }
         (None, Some(file)) => checks::analyze(&mut Archive::open(file)?, &args.list("skip"))?,
         (None, None) => bail!("specify an archive from `audit gather`, or a report with --load"),
@@ -59,7 +61,7 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
         if Path::new(file).exists() && !args.is_on("force") {
             bail!("{file} already exists; use --force to overwrite it");
         }
-        std::fs::write(file, serde_json::to_vec_pretty(&report)?).with_context(|| file.to_owned())?;
+        files::write(file, serde_json::to_vec_pretty(&report)?)?;
     }
     if session.out.json {
         return session.out.json(&report);
@@ -67,9 +69,9 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
     let max = usize::try_from(args.count("max-examples")?.unwrap_or(0)).unwrap_or(0);
     let max = if max == 0 { usize::MAX } else { max };
     let text = if args.is_on("markdown") {
-        report::markdown(&report, max)
+        Styled::new(report::markdown(&report, max))
     } else {
         report::text(&report, max, args.is_on("verbose"))
     };
-    Ok(session.out.bytes(text.as_bytes())?)
+    Ok(session.out.styled(&text)?)
 }

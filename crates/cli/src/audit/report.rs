@@ -5,8 +5,7 @@ use std::fmt::Write;
 use natterjack_jsapi::GoTime;
 use serde_json::Value;
 
-use crate::view::human;
-use crate::view::output::colorize;
+use crate::view::{Styled, human};
 
 /// Outcomes and their colors, worst first.
 const OUTCOMES: [(&str, &str); 4] = [
@@ -34,14 +33,14 @@ fn results(report: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Renders findings with up to `max` examples each. Passed checks are only counted, unless `is_verbose`.
-pub(super) fn text(report: &Value, max: usize, is_verbose: bool) -> String {
+pub(super) fn text(report: &Value, max: usize, is_verbose: bool) -> Styled {
     let metadata = &report["metadata"];
-    let mut text = format!(
+    let mut text = Styled::new(format_args!(
         "NATS Audit Report of {}, gathered {} by {}\n\n",
         text_of(metadata, "connect_url"),
         time(metadata, "capture_timestamp"),
         text_of(metadata, "user_name"),
-    );
+    ));
     for result in results(report) {
         let outcome = text_of(result, "outcome_string");
         let found = examples(result);
@@ -54,11 +53,11 @@ pub(super) fn text(report: &Value, max: usize, is_verbose: bool) -> String {
             .find(|(name, _)| *name == outcome)
             .map_or("", |(_, color)| color);
         let check = &result["check"];
+        text.push('[').colored(outcome, color);
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "[{}] {}: {}",
-            colorize(outcome, color),
+            "] {}: {}",
             text_of(check, "code"),
             text_of(check, "description")
         );
@@ -72,12 +71,13 @@ pub(super) fn text(report: &Value, max: usize, is_verbose: bool) -> String {
             let _ = writeln!(text, "   {error}");
         }
     }
-    let count = |(name, color): &(&str, &str)| {
-        let count = report["outcomes"][*name].as_u64().unwrap_or(0);
-        format!("{count} {}", colorize(name, color))
-    };
-    let counts: Vec<String> = OUTCOMES.iter().map(count).collect();
-    let _ = writeln!(text, "\n{}", counts.join(", "));
+    for (index, (name, color)) in OUTCOMES.into_iter().enumerate() {
+        let count = report["outcomes"][name].as_u64().unwrap_or(0);
+        let separator = if index == 0 { "\n" } else { ", " };
+        text.push(format_args!("{separator}{count} "))
+            .colored(name, color);
+    }
+    text.push('\n');
     text
 }
 

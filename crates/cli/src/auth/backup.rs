@@ -1,9 +1,6 @@
 //! `auth operator backup` and `restore`: an operator with all its accounts, users and keys in one file, in the format
 //! of the official `nats` CLI. `--key` encrypts the file with that curve key.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-
 use anyhow::{Context as _, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,6 +10,7 @@ use serde_json::{Value, json};
 use super::keys::{curve, seed};
 use super::show;
 use super::store::{Entry, Store};
+use crate::files;
 use crate::session::Session;
 use crate::view::outln;
 
@@ -23,7 +21,7 @@ fn seed_entry(store: &Store, public: &str) -> Value {
 }
 
 fn backup_entry(store: &Store, entry: &Entry) -> anyhow::Result<Value> {
-    let token = std::fs::read_to_string(&entry.path).with_context(|| entry.path.display().to_string())?;
+    let token = files::read_text(&entry.path)?;
     let mut all =
         json!({"name": entry.name, "key": seed_entry(store, entry.subject()), "token": token.trim()});
     let signing = entry.claims["nats"]["signing_keys"]
@@ -69,10 +67,7 @@ pub(super) fn save(session: &Session, store: &Store) -> anyhow::Result<()> {
         let sealed = key.seal(&text, &key).map_err(|error| anyhow!("{error}"))?;
         text = STANDARD.encode(sealed).into_bytes();
     }
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let written = options.open(file).and_then(|mut out| out.write_all(&text));
-    written.with_context(|| file.to_owned())?;
+    files::write(file, text)?;
     outln!(session, "Wrote backup for {} to {file}", operator.name)?;
     if !args.given("key") {
         outln!(
@@ -89,7 +84,7 @@ pub(super) fn restore(session: &Session, store: &Store) -> anyhow::Result<()> {
     if store.operators().iter().any(|known| known == name) {
         bail!("operator {name:?} already exists");
     }
-    let mut text = std::fs::read(file).with_context(|| file.to_owned())?;
+    let mut text = files::read_text(file)?.into_bytes();
     if let Some(key) = args.non_empty("key") {
         let key = curve(&seed(key)?)?;
         let sealed = STANDARD

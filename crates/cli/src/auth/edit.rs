@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::show::{show, show_part};
 use super::store::{Entry, Store, sign};
 use super::{expiry, signer, signing_key};
+use crate::files;
 use crate::input::args::Args;
 use crate::input::values::now;
 use crate::session::Session;
@@ -386,7 +387,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
     }
     let claims = crate::tools::jwt::claims(&token)?;
     if let Some(file) = args.non_empty("output") {
-        std::fs::write(file, &token).with_context(|| file.to_owned())?;
+        files::write(file, &token)?;
     }
     let entry = Entry {
         name: claims["name"].as_str().unwrap_or_default().to_owned(),
@@ -400,7 +401,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
 pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
     let file = args.require("exported")?;
-    let token = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
+    let token = files::read_text(file)?;
     let claims = crate::tools::jwt::claims(&token)?;
     if claims["nats"]["type"] != "operator" {
         bail!("{file} is not an operator JWT");
@@ -410,7 +411,7 @@ pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
         bail!("operator {name:?} already exists");
     }
     for seed in args.all("key") {
-        let text = std::fs::read_to_string(seed).unwrap_or_else(|_| seed.clone());
+        let text = files::key_or_file(seed)?;
         let key = KeyPair::from_seed(text.trim()).map_err(|error| anyhow::anyhow!("invalid key: {error}"))?;
         store.save_key(&key)?;
     }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::edit::{push, remove, save_account};
 use super::show::show_part;
 use super::store::{Entry, Store};
+use crate::files;
 use crate::input::args::Args;
 use crate::session::{Session, validate_name};
 use crate::stream::show::capitalize;
@@ -216,9 +217,9 @@ fn import(args: &Args, store: &Store, operator: &Entry, mut entry: Value) -> any
 
 fn add_mapping(args: &Args, nats: &mut Value, source: &str) -> anyhow::Result<()> {
     if let Some(file) = args.non_empty("config") {
-        let text = std::fs::read(file).with_context(|| file.to_owned())?;
+        let text = files::read_text(file)?;
         nats["mappings"][source] =
-            serde_json::from_slice(&text).with_context(|| format!("{file} is not valid JSON"))?;
+            serde_json::from_str(&text).with_context(|| format!("{file} is not valid JSON"))?;
         return Ok(());
     }
     let mut target =

@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use nkeys::{KeyPair, KeyPairType, XKey};
 
+use crate::files;
 use crate::ids;
 use crate::session::Session;
 use crate::view::outln;
@@ -39,9 +40,9 @@ fn contents(session: &Session) -> anyhow::Result<Vec<u8>> {
     std::fs::read(file).with_context(|| file.to_owned())
 }
 
-/// Extracts a key from the file `given`, or from the argument itself if there is no such file.
+/// Extracts a key from the file `given`, or from the argument itself if it is a key.
 pub(super) fn seed(given: &str) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
+    let text = files::key_or_file(given)?;
     let is_key =
         |line: &&str| line.len() >= 56 && line.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
     let key = text.split(['\r', '\n']).map(str::trim).find(is_key);
@@ -107,12 +108,7 @@ fn generate(session: &Session) -> anyhow::Result<()> {
     match args.non_empty("output") {
         Some(file) => {
             use std::io::Write;
-            let mut options = std::fs::OpenOptions::new();
-            options.write(true).create_new(true);
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            options
-                .open(file)
+            natterjack_files::private::create_new(file)
                 .with_context(|| file.to_owned())?
                 .write_all(seed.as_bytes())?;
         }
@@ -126,7 +122,14 @@ fn generate(session: &Session) -> anyhow::Result<()> {
 
 fn verify(session: &Session) -> anyhow::Result<()> {
     let given = session.args.require("signature")?;
-    let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
+    // A signature has 86 characters of base64.
+    let is_signature =
+        given.trim().trim_end_matches('=').len() == 86 && !std::path::Path::new(given).exists();
+    let text = if is_signature {
+        given.to_owned()
+    } else {
+        files::read_text(given)?
+    };
     let text = text.trim().trim_end_matches('=');
     let signature = URL_SAFE_NO_PAD
         .decode(text)
@@ -150,7 +153,7 @@ fn encrypt(session: &Session, decrypt: bool) -> anyhow::Result<()> {
     let mut data = contents(session)?;
     if decrypt && is_base64 {
         data = STANDARD
-            .decode(data.trim_ascii())
+            .decode(natterjack_text::decode(&data)?.trim())
             .context("the file is not valid base64")?;
     }
     let result = if decrypt {
@@ -165,8 +168,8 @@ fn encrypt(session: &Session, decrypt: bool) -> anyhow::Result<()> {
     match args.non_empty("output") {
         Some(file) => {
             crate::preview::confirm_overwrite(session, file)?;
-            std::fs::write(file, result).with_context(|| file.to_owned())
+            files::write(file, result)
         }
-        None => Ok(session.out.bytes(&result)?),
+        None => Ok(session.out.payload(&result)?),
     }
 }

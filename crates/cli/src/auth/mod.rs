@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
-use crate::ids;
+use crate::files;
 use crate::input::prompt;
 use crate::input::values::now;
 use crate::server::system;
@@ -100,11 +100,7 @@ pub(crate) struct Preload {
 pub(crate) fn preload(operator: Option<&str>) -> anyhow::Result<Preload> {
     let store = Store::open()?;
     let operator = store.operator(operator)?;
-    let token = |entry: &Entry| {
-        let text = std::fs::read_to_string(&entry.path);
-        text.map(|text| text.trim().to_owned())
-            .with_context(|| entry.path.display().to_string())
-    };
+    let token = |entry: &Entry| files::read_text(&entry.path).map(|text| text.trim().to_owned());
     let key = operator.claims["nats"]["system_account"]
         .as_str()
         .unwrap_or_default();
@@ -314,7 +310,7 @@ fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Resul
 
 /// Sends an account JWT to all servers.
 async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
-    let token = std::fs::read_to_string(&account.path)?;
+    let token = files::read_text(&account.path)?;
     if session.args.is_on("show") {
         outln!(session, "{token}\n")?;
     }
@@ -411,7 +407,7 @@ fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) ->
 fn write_credentials(session: &Session, store: &Store, user: &Entry, file: &str) -> anyhow::Result<()> {
     use std::io::Write;
     let args = &session.args;
-    let mut token = std::fs::read_to_string(&user.path)?.trim().to_owned();
+    let mut token = files::read_text(&user.path)?.trim().to_owned();
     if args.given("expire") {
         let issuer = store.key(user.claims["iss"].as_str().unwrap_or_default())?;
         token = sign(
@@ -430,11 +426,7 @@ fn write_credentials(session: &Session, store: &Store, user: &Entry, file: &str)
     if path.exists() && !args.is_on("force") {
         bail!("{file} already exists; use --force to overwrite it");
     }
-    let dir = path
-        .parent()
-        .filter(|dir| !dir.as_os_str().is_empty())
-        .unwrap_or_else(|| std::path::Path::new("."));
-    let mut new = tempfile::Builder::new().prefix(&ids::unique()).tempfile_in(dir)?;
+    let mut new = files::temporary_beside(path)?;
     write!(
         new,
         "-----BEGIN NATS USER JWT-----\n{token}\n------END NATS USER JWT------\n\n\

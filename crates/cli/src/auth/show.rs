@@ -149,7 +149,7 @@ fn add_claim(sheet: &mut Sheet, label: &str, name: &str, value: &Value) {
             None => number.to_string().into(),
         },
     };
-    if !cell.text.is_empty() {
+    if !cell.is_empty() {
         sheet.row(
             if label.is_empty() {
                 title_case(name)

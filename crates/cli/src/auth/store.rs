@@ -2,7 +2,6 @@
 //! CLI.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
@@ -13,6 +12,7 @@ use nkeys::KeyPair;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512_256};
 
+use crate::files;
 use crate::input::values::now;
 
 /// JOSE header of every JWT.
@@ -83,7 +83,7 @@ impl Store {
     }
 
     fn read(path: PathBuf, name: &str, what: &str) -> anyhow::Result<Entry> {
-        let token = fs::read_to_string(&path).with_context(|| format!("there is no {what} {name:?}"))?;
+        let token = files::read_text(&path).with_context(|| format!("there is no {what} {name:?}"))?;
         Ok(Entry {
             name: name.to_owned(),
             claims: crate::tools::jwt::claims(&token)?,
@@ -95,19 +95,23 @@ impl Store {
         Self::names(&self.root.join("stores"), "")
     }
 
+    fn selected(&self) -> anyhow::Result<Option<String>> {
+        if !self.config.exists() {
+            return Ok(None);
+        }
+        let config: Value = serde_json::from_str(&files::read_text(&self.config)?)
+            .with_context(|| format!("{} is not valid JSON", self.config.display()))?;
+        let name = config["select_operator"].as_str().filter(|name| !name.is_empty());
+        Ok(name.map(str::to_owned))
+    }
+
     /// Loads the named operator, else the selected one, else the only one.
     pub(super) fn operator(&self, name: Option<&str>) -> anyhow::Result<Entry> {
-        let selected = || {
-            let config: Value = serde_json::from_slice(&fs::read(&self.config).ok()?).ok()?;
-            config["select_operator"]
-                .as_str()
-                .filter(|name| !name.is_empty())
-                .map(str::to_owned)
+        let name = match name {
+            Some(name) => Some(name.to_owned()),
+            None => self.selected()?,
         };
-        let name = match (
-            name.map(str::to_owned).or_else(selected),
-            self.operators().as_slice(),
-        ) {
+        let name = match (name, self.operators().as_slice()) {
             (Some(name), _) => name,
             (None, [item]) => item.clone(),
             (None, []) => bail!("there is no operator; create one with `natterjack auth operator add NAME`"),
@@ -125,7 +129,7 @@ impl Store {
 
     pub(super) fn select(&self, operator: &str) -> anyhow::Result<()> {
         self.operator(Some(operator))?;
-        write(
+        files::replace(
             &self.config,
             json!({"select_operator": operator}).to_string().as_bytes(),
         )
@@ -168,12 +172,12 @@ impl Store {
     pub(super) fn save_operator(&self, name: &str, token: &str) -> anyhow::Result<()> {
         let dir = self.operator_dir(validate_name(name)?);
         let nsc_info = json!({"managed": false, "name": name, "kind": "operator", "version": "1"});
-        write(&dir.join(".nsc"), nsc_info.to_string().as_bytes())?;
-        write(&dir.join(format!("{name}.jwt")), token.as_bytes())
+        files::replace(&dir.join(".nsc"), nsc_info.to_string().as_bytes())?;
+        files::replace(&dir.join(format!("{name}.jwt")), token.as_bytes())
     }
 
     pub(super) fn save_account(&self, operator: &str, name: &str, token: &str) -> anyhow::Result<()> {
-        write(
+        files::replace(
             &self
                 .account_dir(operator, validate_name(name)?)
                 .join(format!("{name}.jwt")),
@@ -189,7 +193,7 @@ impl Store {
         token: &str,
     ) -> anyhow::Result<()> {
         let users = self.account_dir(operator, account).join("users");
-        write(
+        files::replace(
             &users.join(format!("{}.jwt", validate_name(name)?)),
             token.as_bytes(),
         )
@@ -198,7 +202,7 @@ impl Store {
     /// Saves a seed in a file named after its public key.
     pub(super) fn save_key(&self, key: &KeyPair) -> anyhow::Result<()> {
         let seed = key.seed().map_err(|error| anyhow!("{error}"))?;
-        write(&self.key_path(&key.public_key())?, seed.as_bytes())
+        files::replace(&self.key_path(&key.public_key())?, seed.as_bytes())
     }
 
     fn key_path(&self, public: &str) -> anyhow::Result<PathBuf> {
@@ -215,7 +219,7 @@ impl Store {
     /// Loads the key pair for the public key `public`.
     pub(super) fn key(&self, public: &str) -> anyhow::Result<KeyPair> {
         let path = self.key_path(public)?;
-        let seed = fs::read_to_string(&path)
+        let seed = files::read_text(&path)
             .with_context(|| format!("the seed for {public} is not in the key store"))?;
         KeyPair::from_seed(seed.trim()).map_err(|error| anyhow!("{}: {error}", path.display()))
     }
@@ -227,16 +231,6 @@ fn validate_name(name: &str) -> anyhow::Result<&str> {
         bail!("{name:?} is not a valid name");
     }
     Ok(name)
-}
-
-/// Atomically writes a file that only its owner can read.
-fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
-    let dir = path.parent().context("the path has no parent directory")?;
-    fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(text)?;
-    file.persist(path).with_context(|| path.display().to_string())?;
-    Ok(())
 }
 
 /// Builds a JWT for `subject` with the claims `nats`, signed by `signer`.

@@ -5,11 +5,13 @@ use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
+use natterjack_files::private;
 use natterjack_formats::archive::{CONSUMERS, Entry, Packer, STATE, Unpacker};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
+use crate::files;
 use crate::session::Session;
 use crate::stream::backup::{ARCHIVE, META, OLD_ARCHIVE};
 use crate::view::human::plural;
@@ -101,9 +103,9 @@ impl Backup {
             bail!("{} does not contain a backup", dir.display());
         }
         let file = dir.join(META);
-        let text = std::fs::read(&file).with_context(|| file.display().to_string())?;
+        let text = files::read_text(&file)?;
         let meta: Value =
-            serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
+            serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
         if meta["config"]["name"].as_str().is_none_or(str::is_empty) {
             bail!("{} has no stream name", file.display());
         }
@@ -189,13 +191,9 @@ impl BackupWriter {
             bail!("{} is not empty", dir.display());
         }
         let parent = dir.parent().context("the target has no parent directory")?;
-        std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
-        let staging = tempfile::Builder::new().prefix(".backup-").tempdir_in(parent)?;
-        let body = File::options()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(staging.path().join(BODY))?;
+        files::create_dir_all(parent)?;
+        let staging = files::temporary_dir(parent)?;
+        let body = private::create_new(staging.path().join(BODY))?;
         Ok(Self {
             dir,
             staging,
@@ -222,12 +220,12 @@ impl BackupWriter {
         body.rewind()?;
         let mut head = Packer::default();
         head.add(STATE.as_bytes(), (ts_ns, 0), &[], &serde_json::to_vec(state)?);
-        let mut archive = File::create(self.staging.path().join(ARCHIVE))?;
+        let mut archive = private::create(self.staging.path().join(ARCHIVE))?;
         archive.write_all(&head.pause())?;
         io::copy(&mut body, &mut archive)?;
         archive.sync_all()?;
         std::fs::remove_file(self.staging.path().join(BODY))?;
-        let mut file = File::create(self.staging.path().join(META))?;
+        let mut file = private::create(self.staging.path().join(META))?;
         file.write_all(&serde_json::to_vec_pretty(meta)?)?;
         file.sync_all()?;
         if self.dir.exists() {

@@ -143,7 +143,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
         session.out.json(&report.to_json())?;
         report.gaps().iter().for_each(log);
     } else {
-        session.out.bytes(report.render().as_bytes())?;
+        session.out.styled(&report.render())?;
     }
     let is_healthy = outcomes.iter().all(|outcome| outcome.problems().is_empty());
     Ok(if is_healthy && !is_inconclusive(&outcomes) {

@@ -4,12 +4,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use natterjack_text::printable;
 use serde_json::{Value, json};
 
 use super::snapshot::Gap;
 use super::{Finding, Level, Outcome, is_inconclusive};
-use crate::view::human::{first_few, plural, printable};
-use crate::view::output::colorize;
+use crate::view::Styled;
+use crate::view::human::{first_few, plural};
 
 /// Distinct causes shown for one check.
 const CAUSES_MAX: usize = 5;
@@ -34,6 +35,11 @@ fn status(outcome: &Outcome<'_>) -> (&'static str, &'static str) {
     }
 }
 
+/// Appends exactly one line, so that no name can add what looks like a suggested command.
+fn push_line(text: &mut Styled, line: &str) {
+    text.push(printable(line)).push('\n');
+}
+
 fn gap_reason<'a>(outcome: &Outcome<'a>) -> Option<&'a str> {
     outcome
         .gap
@@ -52,7 +58,7 @@ impl Report<'_> {
         if outcome.remedy.command.needs_system_user() {
             return (!self.is_system_user).then(|| "as a system account user".to_owned());
         }
-        (!finding.account.is_empty()).then(|| format!("as a user of account {}", printable(&finding.account)))
+        (!finding.account.is_empty()).then(|| format!("as a user of account {}", finding.account))
     }
 
     /// One line for each reason why checks did not run, or saw only part of their data.
@@ -66,8 +72,7 @@ impl Report<'_> {
             };
             *counts.entry(key).or_default() += 1;
         }
-        let line =
-            |((what, reason), count)| format!("{} {what}: {}", plural(count, "check"), printable(reason));
+        let line = |((what, reason), count)| format!("{} {what}: {reason}", plural(count, "check"));
         let mut lines: Vec<String> = counts.into_iter().map(line).collect();
         if is_inconclusive(self.outcomes) {
             lines.push("Most checks could not run, so problems may have been missed.".to_owned());
@@ -75,29 +80,34 @@ impl Report<'_> {
         lines
     }
 
-    pub(super) fn render(&self) -> String {
-        let mut lines = Vec::new();
+    pub(super) fn render(&self) -> Styled {
+        let mut text = Styled::default();
         for outcome in self.shown() {
             let ((status, color), name) = (status(outcome), outcome.name);
-            let status = colorize(&format!("{status:<4}"), color);
-            lines.push(match (outcome.findings.len(), gap_reason(outcome)) {
-                (0, Some(reason)) => format!("{status} {name}: {}", printable(reason)),
-                (0 | 1, _) => format!("{status} {name}"),
-                (count, _) => format!("{status} {name} ({count})"),
-            });
-            lines.extend(self.details(outcome).iter().map(|line| format!("{INDENT}{line}")));
+            let heading = match (outcome.findings.len(), gap_reason(outcome)) {
+                (0, Some(reason)) => format!(" {name}: {reason}"),
+                (0 | 1, _) => format!(" {name}"),
+                (count, _) => format!(" {name} ({count})"),
+            };
+            text.colored(format_args!("{status:<4}"), color);
+            push_line(&mut text, &heading);
+            for line in self.details(outcome) {
+                push_line(text.push(INDENT), &line);
+            }
         }
-        if !lines.is_empty() {
-            lines.push(String::new());
+        if !text.as_str().is_empty() {
+            text.push('\n');
         }
         let problems: usize = self.outcomes.iter().map(|outcome| outcome.problems().len()).sum();
-        lines.push(format!(
-            "{}, {}",
+        text.push(format_args!(
+            "{}, {}\n",
             plural(self.outcomes.len(), "check"),
             plural(problems, "finding")
         ));
-        lines.extend(self.gaps());
-        lines.join("\n") + "\n"
+        for line in self.gaps() {
+            push_line(&mut text, &line);
+        }
+        text
     }
 
     /// The causes of a check's findings, the most frequent first, and the remedy for the first one.
@@ -114,7 +124,7 @@ impl Report<'_> {
         let mut lines = Vec::new();
         for (cause, group) in groups.iter().take(CAUSES_MAX) {
             let subjects = first_few(group.iter().map(|finding| finding.subject.as_str()));
-            lines.push(format!("{subjects}: {}", printable(cause)));
+            lines.push(format!("{subjects}: {cause}"));
         }
         let hidden: usize = groups.iter().skip(CAUSES_MAX).map(|(_, group)| group.len()).sum();
         if hidden > 0 {

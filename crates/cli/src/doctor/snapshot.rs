@@ -123,8 +123,8 @@ impl Snapshot {
         let mut snapshot = Self {
             rtt,
             url: context.url.clone(),
-            has_password: !context.password.is_empty()
-                || !context.token.is_empty()
+            has_password: !context.login.password.is_empty()
+                || !context.login.token.is_empty()
                 || context.url.contains('@'),
             info: client.server_info().as_ref().clone(),
             now: now(),

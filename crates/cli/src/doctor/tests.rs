@@ -50,7 +50,7 @@ fn output(snapshot: &Snapshot, shows_all: bool) -> (String, Value) {
     };
     let colors = regex::Regex::new("\x1b\\[\\d+m").unwrap();
     (
-        colors.replace_all(&report.render(), "").into_owned(),
+        colors.replace_all(report.render().as_str(), "").into_owned(),
         report.to_json(),
     )
 }

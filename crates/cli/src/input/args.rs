@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use natterjack_client::HeaderBlock;
@@ -55,6 +55,20 @@ impl Args {
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let given = self.given.get(name).and_then(|values| values.last());
         given.or_else(|| self.fallbacks.get(name)).map(String::as_str)
+    }
+
+    /// The value of `name` from the environment, else the default.
+    pub(crate) fn fallback(&self, name: &str) -> Option<&str> {
+        self.fallbacks.get(name).map(String::as_str)
+    }
+
+    /// Fails if the flag `name` was given with an empty value, where its absence would mean something else.
+    pub(crate) fn refuse_empty(&self, name: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.all(name).iter().all(|value| !value.trim().is_empty()),
+            "--{name} is empty"
+        );
+        Ok(())
     }
 
     /// Like `text`, but an empty value counts as absent.
@@ -183,7 +197,8 @@ fn fallbacks(path: &str) -> HashMap<&'static str, String> {
     for flag in tree::flags_of(path) {
         let variable = flag
             .variable
-            .and_then(|name| std::env::var(name).ok())
+            .and_then(std::env::var_os)
+            .map(|value| value.to_string_lossy().into_owned())
             .filter(|v| !v.is_empty());
         if let Some(value) = variable.or_else(|| flag.default.map(str::to_owned)) {
             values.insert(flag.name, value);

@@ -5,6 +5,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
+use crate::files;
 use crate::input::{fields, prompt, values};
 
 /// Opens `file` in the editor and waits until it is closed.
@@ -23,11 +24,13 @@ pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {
 
 /// Edits `value` in the editor, and offers to reopen it if the result is not valid JSON.
 pub(crate) fn json(value: &Value) -> anyhow::Result<Value> {
-    let copy = tempfile::Builder::new().suffix(".json").tempfile()?;
-    std::fs::write(copy.path(), serde_json::to_vec_pretty(value)?)?;
+    // The folder also protects the copies that an editor makes.
+    let dir = files::temporary_dir(&std::env::temp_dir())?;
+    let copy = dir.path().join("config.json");
+    files::write(&copy, serde_json::to_vec_pretty(value)?)?;
     loop {
-        file(copy.path())?;
-        match fields::parse_json(&std::fs::read(copy.path())?) {
+        file(&copy)?;
+        match fields::parse_json(files::read_text(&copy)?.as_bytes()) {
             Ok(edited) => return Ok(edited),
             Err(error)
                 if prompt::is_interactive()

@@ -5,6 +5,7 @@ use anyhow::{Context as _, anyhow, bail};
 pub(crate) use natterjack_changes::strip_server_metadata;
 use serde_json::Value;
 
+use crate::files;
 use crate::input::args::Args;
 use crate::input::values;
 
@@ -130,8 +131,8 @@ fn convert_whole_numbers(value: &mut Value) {
 
 /// Reads a configuration from a JSON file that holds either the configuration itself or a stream or consumer info.
 pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
-    let text = std::fs::read(path).with_context(|| path.to_owned())?;
-    let mut value = parse_json(&text).with_context(|| format!("{path} is not valid JSON"))?;
+    let text = files::read_text(path)?;
+    let mut value = parse_json(text.as_bytes()).with_context(|| format!("{path} is not valid JSON"))?;
     if value["config"].is_object() {
         value = value["config"].take();
     }

@@ -1,7 +1,6 @@
 //! The state of a choice from a list: typing filters it, and the cursor keys select.
 
 use super::keyboard::Key;
-use crate::view::human;
 
 /// Choices shown at a time.
 const WINDOW: usize = 10;
@@ -66,7 +65,7 @@ impl<'a> Picker<'a> {
             .take(WINDOW);
         let line = |(index, name): (usize, &&str)| {
             let cursor = if index == self.selected { '>' } else { ' ' };
-            format!("{cursor} {}", human::printable(name))
+            format!("{cursor} {name}")
         };
         let mut lines: Vec<String> = page.map(line).collect();
         let (matching, all) = (self.matches.len(), self.choices.len());

@@ -3,11 +3,13 @@
 use std::io::{self, BufRead, IsTerminal};
 
 use anyhow::bail;
+use natterjack_text::printable;
 use unicode_width::UnicodeWidthChar as _;
 
 use super::keyboard::{Key, Keyboard};
 use super::picker::Picker;
-use crate::view::output::{flush_stdout, terminal_size, write_stderr};
+use crate::view::Styled;
+use crate::view::output::{draw_stderr, flush_stdout, terminal_size, write_stderr};
 
 /// Whether both stdin and stdout are terminals.
 pub(crate) fn is_interactive() -> bool {
@@ -24,7 +26,7 @@ pub(crate) fn line(question: &str, default: &str) -> anyhow::Result<String> {
         } else {
             format!(" [{default}]")
         };
-        write_stderr(format_args!("? {question}{hint}: "));
+        write_stderr(printable(&format!("? {question}{hint}: ")));
         let mut input = String::new();
         if io::stdin().lock().read_line(&mut input)? == 0 {
             bail!("no answer");
@@ -82,28 +84,30 @@ pub(crate) fn choose(question: &str, choices: &[String]) -> anyhow::Result<Strin
         write_stderr(lines.join("\n"));
         let key = keyboard.read()?.unwrap_or(Key::Interrupt);
         // Move up to the first line, and erase from there.
-        write_stderr(format_args!("\r\x1b[{}A\x1b[J", lines.len() - 1));
+        draw_stderr(
+            Styled::default()
+                .control("\r\x1b[")
+                .push(lines.len() - 1)
+                .control("A\x1b[J"),
+        );
         if key == Key::Interrupt {
             bail!("no answer");
         }
         if let Some(chosen) = picker.press(key) {
-            write_stderr(format_args!(
-                "? {question}: {}\n",
-                crate::view::human::printable(chosen)
-            ));
+            write_stderr(format_args!("? {question}: {}\n", printable(chosen)));
             return Ok(chosen.to_owned());
         }
     }
 }
 
-/// Cuts `line` so that it does not wrap.
+/// Escapes and cuts `line` so that it does not wrap.
 fn fit_to_screen(line: &str) -> String {
     let (columns, mut width) = (terminal_size().0, 0);
     let fits = |c: &char| {
         width += c.width().unwrap_or(0);
         width < columns
     };
-    line.chars().take_while(fits).collect()
+    printable(line).chars().take_while(fits).collect()
 }
 
 /// Prompts for a line with terminal echo turned off.

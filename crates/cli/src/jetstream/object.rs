@@ -14,6 +14,7 @@ use natterjack_jsapi::headers::ROLLUP;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::files;
 use crate::ids;
 use crate::input::values::now;
 use crate::jetstream::pull::{self, Pull, parse_metadata};
@@ -325,18 +326,13 @@ impl<'a> Store<'a> {
                 .unwrap_or(file)
         });
         if target == "-" {
-            return store.read(&meta, &mut std::io::stdout()).await;
+            return store.read(&meta, &mut &self.session.out).await;
         }
         let path = Path::new(target);
         preview::confirm_overwrite(self.session, target)?;
         let started = Instant::now();
-        let dir = path
-            .parent()
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .unwrap_or_else(|| Path::new("."));
         // Download to a temporary file, so that a failed transfer leaves the old file intact.
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-        let mut new = tempfile::Builder::new().permissions(mode).tempfile_in(dir)?;
+        let mut new = files::temporary_beside(path)?;
         store.read(&meta, &mut new).await?;
         new.persist(path).with_context(|| target.to_owned())?;
         if self.session.out.json {
@@ -413,7 +409,7 @@ impl<'a> Store<'a> {
         let all = self.all().await?;
         if self.session.args.is_on("names") {
             for (meta, _) in &all {
-                outln!(self.session, "{}", meta["name"].as_str().unwrap_or_default())?;
+                self.session.out.item(meta["name"].as_str().unwrap_or_default())?;
             }
             return Ok(());
         }

@@ -188,7 +188,8 @@ impl Bucket<'_> {
         if self.reads_stdin() {
             return Ok(());
         }
-        Ok(outln!(self.session, "{}", String::from_utf8_lossy(value))?)
+        self.session.out.payload(value)?;
+        Ok(outln!(self.session, "")?)
     }
 
     /// Fetches the entry that `request` selects.
@@ -244,7 +245,7 @@ impl Bucket<'_> {
         let args = &self.session.args;
         let entry = self.current(self.key()?, args.count("revision")?).await?;
         if args.is_on("raw") {
-            return Ok(self.session.out.bytes(&entry.value)?);
+            return Ok(self.session.out.raw(&entry.value)?);
         }
         if self.session.out.json {
             return self.session.out.json(&self.entry_json(&entry));
@@ -255,11 +256,8 @@ impl Bucket<'_> {
             "{} > {key} revision: {revision} created @ {time}\n",
             self.name
         )?;
-        Ok(outln!(
-            self.session,
-            "{}\n",
-            String::from_utf8_lossy(&entry.value)
-        )?)
+        self.session.out.payload(&entry.value)?;
+        Ok(outln!(self.session, "\n")?)
     }
 
     async fn remove(&self, operation: &str) -> anyhow::Result<()> {

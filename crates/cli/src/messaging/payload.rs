@@ -78,9 +78,13 @@ pub(crate) async fn print(
         return Ok(outln!(session, "nil body")?);
     }
     let payload = translate(session, payload, subject, stream).await?;
-    session.out.bytes(&payload)?;
+    if session.args.is_on("raw") {
+        session.out.raw(&payload)?;
+    } else {
+        session.out.payload(&payload)?;
+    }
     if !payload.ends_with(b"\n") {
-        session.out.bytes(b"\n")?;
+        session.out.text("\n")?;
     }
     Ok(())
 }
@@ -120,7 +124,7 @@ pub(crate) async fn print_json(session: &Session, message: &Received<'_>) -> any
 pub(crate) fn print_headers(session: &Session, message: &Received<'_>) -> anyhow::Result<()> {
     let headers = headers(message.headers.iter().copied());
     for header in &headers {
-        outln!(session, "{header}")?;
+        session.out.item(header)?;
     }
     if !headers.is_empty() {
         outln!(session, "")?;

@@ -150,7 +150,8 @@ pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
             request.subject()
         ));
         payload::print_headers(session, &(&request).into())?;
-        outln!(session, "{}\n", String::from_utf8_lossy(request.payload()))?;
+        session.out.payload(request.payload())?;
+        outln!(session, "\n")?;
         session.out.flush()?;
         if max > 0 {
             let time = rand::rng().random_range(0..=max);

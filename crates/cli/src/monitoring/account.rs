@@ -229,6 +229,7 @@ async fn statistics(session: &Session) -> anyhow::Result<()> {
 /// `rtt`: measures the average round-trip time to each configured server URL.
 pub(crate) async fn rtt(session: &Session) -> anyhow::Result<()> {
     let iterations = session.args.count("iterations")?.unwrap_or(5).clamp(1, 1000);
+    session.context.check()?;
     let mut servers = Vec::new();
     for url in session.context.url.split(',').map(str::trim) {
         let mut context = session.context.clone();

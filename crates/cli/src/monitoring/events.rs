@@ -16,7 +16,6 @@ use crate::view::{Sheet, human, outln};
 /// Capacity of the channel from the subscriptions to the printer.
 const QUEUE_CAPACITY: usize = 1024;
 /// Indentation of an event's lines.
-const INDENT: &str = "  ";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -101,9 +100,9 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
     let event: Result<Value, _> = serde_json::from_slice(payload);
     if session.args.is_on("cloudevent") {
         let event = event.with_context(|| format!("an event on {subject} is not valid JSON"))?;
-        outln!(session, "{}", cloud_event(subject, &event))?;
+        session.out.json_line(&cloud_event(subject, &event))?;
     } else if session.out.json {
-        outln!(session, "{text}")?;
+        session.out.json_text(&text)?;
     } else if let Ok(event) = event {
         let time = GoTime::parse(event["timestamp"].as_str().unwrap_or_default()).unwrap_or_default();
         let kind = event["type"]
@@ -112,7 +111,9 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
             .unwrap_or(subject);
         let (time, title) = (human::time(time), kind.replace('_', " "));
         if session.args.is_on("short") {
-            outln!(session, "[{time}] {title}: {}", summary(&event))?;
+            session
+                .out
+                .item(&format!("[{time}] {title}: {}", summary(&event)))?;
         } else {
             let mut sheet = Sheet::new(format!("[{time}] {title}"));
             flatten(&mut sheet, "", &event);
@@ -165,7 +166,7 @@ fn flatten(sheet: &mut Sheet, prefix: &str, value: &Value) {
         match value {
             _ if matches!(name.as_str(), "type" | "id" | "timestamp") && prefix.is_empty() => {}
             Value::Object(_) => flatten(sheet, &label, value),
-            value => sheet.row(label, plain(value).replace('\n', &format!("\n{INDENT}"))),
+            value => sheet.row(label, plain(value)),
         }
     }
 }

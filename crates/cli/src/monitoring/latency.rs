@@ -9,6 +9,7 @@ use natterjack_jsapi::Nanos;
 
 use crate::bench::size;
 use crate::connect;
+use crate::files;
 use crate::input::values::to_f64;
 use crate::monitoring::account::nanos;
 use crate::session::{Session, sleep};
@@ -98,7 +99,7 @@ fn report(
             count += step.count_since_last_iteration();
             text += &line(step.value_iterated_to(), step.quantile_iterated_to(), count);
         }
-        std::fs::write(file, text).with_context(|| file.to_owned())?;
+        files::write(file, text)?;
         outln!(session, "\nWrote the histogram to {file}")?;
     }
     Ok(())

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::top_keys::{Action, Settings, Toggle};
+use crate::files;
 use crate::input::keyboard::Keyboard;
 use crate::input::prompt;
 use crate::input::values::truncate;
@@ -62,7 +63,7 @@ async fn refresh_loop(session: &Session, mut keyboard: Option<Keyboard>) -> anyh
                 outln!(session, "{text}")?;
             }
             session.out.table(&table)?;
-            session.out.bytes(status.unwrap_or_default().as_bytes())?;
+            session.out.text(&status.unwrap_or_default())?;
             anyhow::Ok(session.out.flush()?)
         };
         let is_last = max_polls == Some(poll);
@@ -133,7 +134,7 @@ fn save(session: &Session, file: &str, summary: &str, table: &Table) -> anyhow::
     };
     // The summary contains the server name, so escape its lines as CSV cells too.
     let summary: String = summary.lines().map(|line| csv::line([line], delimiter)).collect();
-    std::fs::write(file, summary + &table.delimited(delimiter)).with_context(|| file.to_owned())
+    files::write(file, summary + &table.delimited(delimiter))
 }
 
 /// Resolves addresses that are not yet in `hosts` by reverse DNS. An unresolved address maps to itself.

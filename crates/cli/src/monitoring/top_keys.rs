@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::input::args::Args;
 use crate::input::keyboard::Key;
+use crate::input::values;
 
 /// The orders that servers offer for open connections.
 const SORT_KEYS: [&str; 12] = [
@@ -107,8 +108,8 @@ impl Settings {
         match self.input.take().filter(|(_, text)| !text.is_empty()) {
             Some((Field::Sort, text)) if SORT_KEYS.contains(&text.as_str()) => self.sort = text,
             Some((Field::Sort, _)) => self.error = Some(format!("Sort by one of: {}", SORT_KEYS.join(" "))),
-            Some((Field::Limit, text)) => match text.parse() {
-                Ok(limit @ 1..=1_000_000) => self.limit = limit,
+            Some((Field::Limit, text)) => match values::number(&text).map(TryInto::try_into) {
+                Ok(Ok(limit @ 1..=1_000_000)) => self.limit = limit,
                 _ => self.error = Some("The limit is a number from 1 to 1000000".to_owned()),
             },
             None => {}

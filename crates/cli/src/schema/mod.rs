@@ -4,12 +4,11 @@
 mod validate;
 mod yaml;
 
-use std::io::Read;
-
 use anyhow::{Context as _, bail};
 use regex::Regex;
 use serde_json::Value;
 
+use crate::files;
 use crate::session::Session;
 use crate::view::outln;
 
@@ -56,7 +55,7 @@ fn search(session: &Session) -> anyhow::Result<()> {
 fn info(session: &Session) -> anyhow::Result<()> {
     let schema = schema(session.args.require("schema")?)?;
     if session.args.is_on("yaml") {
-        return Ok(session.out.bytes(yaml::text(&schema).as_bytes())?);
+        return Ok(session.out.text(&yaml::text(&schema))?);
     }
     session.out.json(&schema)
 }
@@ -66,13 +65,12 @@ fn check(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (name, file) = (args.require("schema")?, args.require("file")?);
     let schema = schema(name)?;
-    let mut text = Vec::new();
-    if file == "-" {
-        std::io::stdin().read_to_end(&mut text)?;
+    let text = if file == "-" {
+        files::read_stdin()?
     } else {
-        text = std::fs::read(file).with_context(|| file.to_owned())?;
-    }
-    let data: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is not valid JSON"))?;
+        files::read_text(file)?
+    };
+    let data: Value = serde_json::from_str(&text).with_context(|| format!("{file} is not valid JSON"))?;
     let errors = validate::errors(&schema, &data);
     if session.out.json {
         session.out.json(&errors.clone().into())?;

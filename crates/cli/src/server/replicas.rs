@@ -1,12 +1,12 @@
 //! `server stream-check` and `server consumer-check`: compares the replica state reported by each server. Read-only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::stdin;
 
 use anyhow::bail;
 use serde_json::{Deserializer, Value, json};
 
 use super::system::{gather, request_one};
+use crate::files;
 use crate::session::Session;
 use crate::view::{Cell, Table, outln};
 
@@ -228,7 +228,8 @@ fn groups(responses: &[Value], for_consumers: bool) -> BTreeMap<[&str; 3], Group
 async fn fetch_jsz(session: &Session, for_consumers: bool) -> anyhow::Result<Vec<Value>> {
     let args = &session.args;
     if args.is_on("stdin") {
-        let read = Deserializer::from_reader(stdin().lock()).into_iter::<Value>();
+        let text = files::read_stdin()?;
+        let read = Deserializer::from_str(&text).into_iter::<Value>();
         return Ok(read.collect::<Result<_, _>>()?);
     }
     let request = json!({

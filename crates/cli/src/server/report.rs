@@ -143,8 +143,7 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
         let is_leader = data["meta_cluster"]["leader"] == response["server"]["name"]
             && response["server"]["name"].is_string();
         let name = response["server"]["name"].as_str().unwrap_or_default();
-        let mut name = names.cell(name);
-        name.text += if is_leader { "*" } else { "" };
+        let name = names.cell(name).marked(if is_leader { "*" } else { "" });
         let head = [
             name,
             text(&response["server"]["cluster"]),

@@ -4,7 +4,9 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use super::system::{self, gather, with_server_filters};
+use crate::files;
 use crate::session::Session;
+use crate::tree::{self, Kind};
 use crate::view::outln;
 use crate::view::output::log;
 
@@ -69,7 +71,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         .iter()
         .filter(|response| !without_empty || !is_empty(response))
     {
-        outln!(session, "{response}")?;
+        session.out.json_line(response)?;
     }
     if let Some(expected) = session
         .args
@@ -84,15 +86,19 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 fn request_body(session: &Session, path: &str) -> anyhow::Result<Value> {
     let args = &session.args;
     let mut request = with_server_filters(session, json!({}));
+    let flags = tree::flags_of(path);
     for (flag, key) in OPTIONS {
         if !args.given(flag) && args.text(flag).is_none() {
             continue;
         }
-        let text = args.text(flag).unwrap_or_default();
-        request[key] = match text.parse::<i64>() {
-            _ if matches!(text, "true" | "false") => args.is_on(flag).into(),
-            Ok(number) => number.into(),
-            Err(_) => text.into(),
+        let kind = flags
+            .iter()
+            .find(|known| known.name == flag)
+            .map(|known| known.kind);
+        request[key] = match kind {
+            Some(Kind::Switch) => args.is_on(flag).into(),
+            Some(Kind::Number) => args.number(flag)?.into(),
+            _ => args.string(flag).into(),
         };
     }
     if path == "server request connections" {
@@ -144,7 +150,7 @@ async fn profile(session: &Session) -> anyhow::Result<()> {
         let profile = response["data"]["profile"].as_str().unwrap_or_default();
         let file =
             std::path::Path::new(args.non_empty("dir").unwrap_or(".")).join(format!("{name}-{server}"));
-        std::fs::write(&file, base64::engine::general_purpose::STANDARD.decode(profile)?)?;
+        files::write(&file, base64::engine::general_purpose::STANDARD.decode(profile)?)?;
         outln!(session, "Server {server} profile written to {}", file.display())?;
     }
     Ok(())

@@ -1,10 +1,11 @@
 //! `server cluster rescue`: recovers a cluster that has permanently lost a majority of its servers.
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use serde_json::{Value, json};
 
 use super::system;
 use crate::input::prompt;
+use crate::input::values;
 use crate::session::Session;
 use crate::view::{Cell, Table, human, outln};
 
@@ -34,9 +35,8 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             )
         }
     };
-    let quorum: usize = quorum
-        .parse()
-        .with_context(|| format!("{quorum:?} is not a number"))?;
+    let quorum = values::number(&quorum).map_err(|error| anyhow::anyhow!("quorum {quorum:?}: {error}"))?;
+    let quorum = usize::try_from(quorum).unwrap_or(0);
     if !(1..=servers.len()).contains(&quorum) {
         bail!(
             "the quorum must be between 1 and {}, the number of online servers",

@@ -1,17 +1,18 @@
 //! Stream backups, in the layout of the official `nats` CLI: `backup.json` with the configuration and state,
 //! and the archive as sent by the server. The archive is not parsed here.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use natterjack_client::{Client, Message};
+use natterjack_files::private;
 use serde_json::{Value, json};
 
 use super::info;
 use super::unpacked::UnpackedSize;
+use crate::files;
 use crate::session::{Session, validate_name};
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
@@ -64,7 +65,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     if meta.metadata().is_ok_and(|file| file.len() > 0) {
         bail!("{} already contains a backup", target.display());
     }
-    std::fs::create_dir_all(target).with_context(|| target.display().to_string())?;
+    files::create_dir_all(target)?;
     let client = session.client().await?;
     let inbox = client.new_inbox();
     let mut chunks = client.subscribe(&inbox).await?;
@@ -80,7 +81,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     session.out.flush()?;
     let started = Instant::now();
     let archive = target.join(archive_name(client));
-    let mut file = File::create(&archive).with_context(|| archive.display().to_string())?;
+    let mut file = private::create(&archive).with_context(|| archive.display().to_string())?;
     let progress = Progress::new(args.is_on("progress"), bytes, Unit::Bytes);
     let (mut received, mut count, mut unpacked) = (0u64, 0u64, UnpackedSize::default());
     let is_complete = loop {
@@ -105,7 +106,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     progress.finish();
     file.sync_all()?;
     let manifest = json!({"config": snapshot["config"], "state": snapshot["state"]});
-    let mut file = File::create(&meta).with_context(|| meta.display().to_string())?;
+    let mut file = private::create(&meta).with_context(|| meta.display().to_string())?;
     file.write_all(&serde_json::to_vec_pretty(&manifest)?)?;
     file.sync_all()?;
     if !is_complete {

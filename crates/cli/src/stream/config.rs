@@ -1,10 +1,9 @@
 //! Builds stream configurations from flags, files and prompts.
 
-use std::path::Path;
-
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
+use crate::files;
 use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
 use crate::input::{prompt, values};
@@ -216,7 +215,7 @@ pub(crate) fn placement(config: &mut Value, args: &Args) {
 fn source(text: &str) -> anyhow::Result<Value> {
     let text = text.trim();
     let json = match text.strip_prefix('@') {
-        Some(file) => std::fs::read_to_string(Path::new(file)).with_context(|| file.to_owned())?,
+        Some(file) => files::read_text(file)?,
         None if text.starts_with('{') => text.to_owned(),
         None => return Ok(json!({"name": text})),
     };

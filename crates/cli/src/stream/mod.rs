@@ -16,6 +16,7 @@ use anyhow::bail;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
+use crate::files;
 use crate::input::{fields, prompt};
 use crate::jetstream::listing::{self, Listing};
 use crate::permissions::Violation;
@@ -130,7 +131,7 @@ fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
         from_value::<natterjack_jsapi::stream::StreamConfig>(config)?;
         outln!(session, "\nThe configuration is valid")?;
     } else if let Some(file) = session.args.non_empty("output") {
-        std::fs::write(file, serde_json::to_vec_pretty(config)?)?;
+        files::write(file, serde_json::to_vec_pretty(config)?)?;
     } else {
         return Ok(false);
     }

@@ -7,6 +7,7 @@ use natterjack_jsapi::stream::{SourceInfo, StreamInfo};
 use regex::Regex;
 
 use super::table;
+use crate::files;
 use crate::input::expression::{Expression, fields};
 use crate::input::values::now;
 use crate::jetstream::listing::{self, Listing};
@@ -89,7 +90,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         session.out.table(&replication(&streams))?;
     }
     if let Some(file) = args.non_empty("dot") {
-        std::fs::write(file, graph(&streams))?;
+        files::write(file, graph(&streams))?;
     }
     if args.is_on("leaders") {
         let groups = streams.iter().filter_map(|stream| stream.cluster.as_ref());

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
 use super::{config, info, is_internal, print};
 use crate::consumer::settings::is_nats_server;
+use crate::files;
 use crate::input::fields;
 use crate::permissions::Violation;
 use crate::session::{NoJetStream, Session, from_value, is_api_error, parse_response, validate_name};
@@ -46,9 +47,9 @@ impl Backup {
         let args = &session.args;
         let archive = find_archive(dir)?;
         let meta = dir.join(META);
-        let text = std::fs::read(&meta).with_context(|| meta.display().to_string())?;
+        let text = files::read_text(&meta)?;
         let manifest: Value =
-            serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
+            serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
         // The server gets only the configuration and state, not how the backup was made.
         let mut request = json!({"config": manifest["config"], "state": manifest["state"]});
         let name = validate_name(request["config"]["name"].as_str().unwrap_or_default())?.to_owned();

@@ -14,10 +14,12 @@ use natterjack_jsapi::Nanos;
 use tokio::sync::mpsc;
 
 use crate::backups::Recorder;
+use crate::files;
 use crate::messaging::payload;
 use crate::messaging::received::Received;
 use crate::session::{Session, take_server_error};
-use crate::view::output::log;
+use crate::view::Styled;
+use crate::view::output::{escape_json, log};
 use crate::view::{human, outln};
 
 /// Capacity of the channel from the subscriptions to the printer.
@@ -304,12 +306,14 @@ impl Printer<'_> {
             "Sub": null,
         });
         if directory == "-" {
-            self.session.out.bytes(&serde_json::to_vec(&json)?)?;
-            return Ok(self.session.out.bytes(b"\0")?);
+            return Ok(self
+                .session
+                .out
+                .styled(Styled::new(escape_json(&json.to_string())).control("\0"))?);
         }
-        std::fs::create_dir_all(directory).with_context(|| directory.to_owned())?;
+        files::create_dir_all(directory)?;
         let file = Path::new(directory).join(format!("{name}.json"));
-        std::fs::write(&file, serde_json::to_vec(&json)?).with_context(|| file.display().to_string())
+        files::write(file, serde_json::to_vec(&json)?)
     }
 }
 

@@ -12,6 +12,7 @@ use natterjack_subject::names::nuid;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::files;
 use crate::session::{self, Session};
 use crate::view::outln;
 
@@ -106,6 +107,7 @@ fn builder(session: &Session, member: Option<usize>, config: &str) -> anyhow::Re
     }
     if let Some(store) = args.non_empty("store").map(Path::new) {
         let folder = member.map_or_else(|| store.to_owned(), |member| store.join(member_name(member)));
+        files::create_dir_all(&folder)?;
         builder = builder.arg("-sd").arg(folder);
     }
     Ok(builder)

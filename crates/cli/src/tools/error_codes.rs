@@ -5,6 +5,7 @@ use natterjack_jsapi::ERROR_TABLE;
 use regex::Regex;
 use serde_json::Value;
 
+use crate::files;
 use crate::session::Session;
 use crate::view::human::plural;
 use crate::view::{Cell, Sheet, Table, outln};
@@ -12,7 +13,7 @@ use crate::view::{Cell, Sheet, Table, outln};
 fn codes(session: &Session) -> anyhow::Result<Vec<Value>> {
     match session.args.non_empty("errors") {
         Some(file) => {
-            let text = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
+            let text = files::read_text(file)?;
             serde_json::from_str(&text).with_context(|| format!("{file} is not a list of error codes"))
         }
         None => Ok(serde_json::from_str(ERROR_TABLE)?),
@@ -120,8 +121,8 @@ fn problems(code: &Value) -> Vec<&'static str> {
 }
 
 fn read(file: &str) -> anyhow::Result<Vec<Value>> {
-    let text = std::fs::read(file).with_context(|| file.to_owned())?;
-    serde_json::from_slice(&text).with_context(|| format!("{file} is not a list of error codes"))
+    let text = files::read_text(file)?;
+    serde_json::from_str(&text).with_context(|| format!("{file} is not a list of error codes"))
 }
 
 fn validate(session: &Session) -> anyhow::Result<()> {
@@ -166,6 +167,7 @@ fn edit(session: &Session) -> anyhow::Result<()> {
     }
     codes.sort_by_key(number);
     let text = serde_json::to_string_pretty(&codes)? + "\n";
+    // Public: the file exists, is part of a source tree, and keeps its mode.
     std::fs::write(file, text).with_context(|| file.to_owned())
 }
 

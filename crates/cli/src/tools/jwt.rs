@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
+use crate::files;
 use crate::session::Session;
 
 /// Decodes the claims of a JWT.
@@ -19,14 +20,13 @@ pub(crate) fn claims(token: &str) -> anyhow::Result<Value> {
 /// Runs the command.
 pub(crate) fn decode(session: &Session) -> anyhow::Result<()> {
     let given = session.args.require("encoded")?;
-    // The argument may name a credentials file, in which the JWT is one line.
-    let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
-    let token = text
-        .split(['\r', '\n'])
-        .map(str::trim)
-        .find(|line| line.starts_with("ey"))
-        .context("not a valid JWT")?;
-    session.out.json(&claims(token)?)
+    session.out.json(&claims(find(&files::key_or_file(given)?)?)?)
+}
+
+/// Finds the JWT in `text`, which may be a credentials file.
+pub(crate) fn find(text: &str) -> anyhow::Result<&str> {
+    let mut lines = text.split(['\r', '\n']).map(str::trim);
+    lines.find(|line| line.starts_with("ey")).context("no JWT found")
 }
 
 #[cfg(test)]

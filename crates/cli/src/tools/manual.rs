@@ -16,16 +16,17 @@ pub(crate) fn completion(session: &Session) -> anyhow::Result<()> {
         bail!("shell {name:?}: expected one of bash, zsh, fish, elvish, powershell");
     };
     if shell == Shell::Zsh {
-        return Ok(session.out.bytes(tree::zsh_completions().as_bytes())?);
+        return Ok(session.out.text(&tree::zsh_completions())?);
     }
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut tree::full_command(), tree::ROOT, &mut script);
-    Ok(session.out.bytes(&script)?)
+    Ok(session.out.text(&String::from_utf8(script)?)?)
 }
 
 /// Writes a manual page for each command.
 pub(crate) fn pages(session: &Session) -> anyhow::Result<()> {
     let directory = Path::new(session.args.require("directory")?);
+    // Public: manual pages are installed for all users.
     std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     clap_mangen::generate_to(tree::full_command(), directory)?;
     Ok(outln!(session, "Wrote manual pages to {}", directory.display())?)

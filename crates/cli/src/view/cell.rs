@@ -1,13 +1,15 @@
 //! A value in a table or sheet, with both its display text and its JSON value.
 
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_text::printable;
 use serde_json::Value;
 
 use super::human;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cell {
-    pub(crate) text: String,
+    /// Escaped, so that it has one line and a known width.
+    pub(super) text: String,
     pub(crate) value: Value,
 }
 
@@ -15,9 +17,18 @@ impl Cell {
     /// Creates a cell that displays as `text` and serializes as `value`.
     pub(crate) fn new(text: impl Into<String>, value: impl Into<Value>) -> Self {
         Self {
-            text: text.into(),
+            text: printable(&text.into()).into_owned(),
             value: value.into(),
         }
+    }
+
+    /// Appends `mark` to the displayed text.
+    pub(crate) fn marked(self, mark: &str) -> Self {
+        Self::new(self.text + mark, self.value)
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.text.is_empty()
     }
 
     /// A size in bytes.

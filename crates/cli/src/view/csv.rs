@@ -2,19 +2,19 @@
 
 use std::borrow::Cow;
 
-/// Formats one line, including its newline. Quotes cells that contain `delimiter`, a quote or a line break.
+use natterjack_text::printable;
+
+/// Formats one line, including its newline. Quotes cells that contain `delimiter` or a quote.
 pub(crate) fn line<T: AsRef<str>>(cells: impl IntoIterator<Item = T>, delimiter: char) -> String {
-    join(cells, delimiter, |text| {
-        match text.contains([delimiter, '"', '\n', '\r']) {
-            true => format!("\"{}\"", text.replace('"', "\"\"")),
-            false => text.to_owned(),
-        }
+    join(cells, delimiter, |text| match text.contains([delimiter, '"']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text.to_owned(),
     })
 }
 
-/// One line of TSV, which has no quoting: tabs and line breaks become spaces.
+/// One line of TSV, which has no quoting: tabs and line breaks are escaped.
 pub(crate) fn tab_line<T: AsRef<str>>(cells: impl IntoIterator<Item = T>) -> String {
-    join(cells, '\t', |text| text.replace(['\t', '\n', '\r'], " "))
+    join(cells, '\t', str::to_owned)
 }
 
 fn join<T: AsRef<str>>(
@@ -22,7 +22,9 @@ fn join<T: AsRef<str>>(
     delimiter: char,
     escape: impl Fn(&str) -> String,
 ) -> String {
-    let cells = cells.into_iter().map(|cell| escape(&as_text(cell.as_ref())));
+    let cells = cells
+        .into_iter()
+        .map(|cell| escape(&as_text(&printable(cell.as_ref()))));
     cells.collect::<Vec<_>>().join(&delimiter.to_string()) + "\n"
 }
 
@@ -30,7 +32,7 @@ fn join<T: AsRef<str>>(
 fn as_text(cell: &str) -> Cow<'_, str> {
     // Spreadsheets may strip blanks and quotes before they look at the first character.
     let start = cell.trim_start_matches(|c: char| c.is_whitespace() || c == '"');
-    let is_formula = cell.starts_with(['\t', '\r']) || start.starts_with(['=', '+', '-', '@']);
+    let is_formula = start.starts_with(['=', '+', '-', '@']);
     if is_formula && !is_negative_number(cell) {
         Cow::Owned(format!("'{cell}"))
     } else {
@@ -50,15 +52,18 @@ mod tests {
 
     #[test]
     fn formulas_become_text() {
-        for cell in ["=1+1", "+1", "-1+1", "-A1", "-inf", "@SUM(1)", "\tx", " =1"] {
+        for cell in ["=1+1", "+1", "-1+1", "-A1", "-inf", "@SUM(1)", " =1"] {
             assert_eq!(line([cell], ','), format!("'{cell}\n"));
         }
         assert_eq!(
             line(["\r=1", "a\r=1", "=\"a\",1"], ','),
-            "\"'\r=1\",\"a\r=1\",\"'=\"\"a\"\",1\"\n"
+            "\\r=1,a\\r=1,\"'=\"\"a\"\",1\"\n"
         );
         assert_eq!(line(["a;=1", "=1"], ';'), "\"a;=1\";'=1\n");
-        assert_eq!(tab_line(["a\t=1", "\"=1\"", "b\r=1"]), "a =1\t'\"=1\"\tb =1\n");
+        assert_eq!(
+            tab_line(["a\t=1", "\"=1\"", "b\r=1"]),
+            "a\\t=1\t'\"=1\"\tb\\r=1\n"
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_text::is_unprintable;
 
 use crate::input::values::to_f64;
 
@@ -97,7 +98,7 @@ pub(crate) fn since(time: GoTime, now: GoTime) -> Nanos {
 pub(crate) fn payload(bytes: &[u8]) -> String {
     use base64::Engine;
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.contains(is_unprintable) => text.to_owned(),
         _ => base64::engine::general_purpose::STANDARD.encode(bytes),
     }
 }
@@ -112,23 +113,16 @@ pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
-/// Escapes control characters, on which a terminal would act.
+/// Escapes `text` for one line. Tables, sheets and the output functions do so themselves.
 pub(crate) fn printable(text: &str) -> String {
-    let escape = |c: char| {
-        if c.is_control() {
-            c.escape_default().to_string()
-        } else {
-            c.to_string()
-        }
-    };
-    text.chars().map(escape).collect()
+    natterjack_text::printable(text).into_owned()
 }
 
 /// Lists the first few of `names`, and how many more there are.
 pub(crate) fn first_few<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const SHOWN: usize = 5;
     let more = names.len().saturating_sub(SHOWN);
-    let shown = names.take(SHOWN).map(printable).collect::<Vec<_>>().join(", ");
+    let shown = names.take(SHOWN).collect::<Vec<_>>().join(", ");
     if more > 0 {
         format!("{shown} and {more} more")
     } else {

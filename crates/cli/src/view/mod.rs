@@ -8,11 +8,13 @@ pub(crate) mod output;
 pub(crate) mod plot;
 pub(crate) mod progress;
 pub(crate) mod sheet;
+pub(crate) mod styled;
 pub(crate) mod table;
 
 pub(crate) use cell::Cell;
 pub(crate) use output::{Output, outln};
 pub(crate) use sheet::Sheet;
+pub(crate) use styled::Styled;
 pub(crate) use table::Table;
 
 /// Converts a label to its `snake_case` JSON key.

@@ -1,21 +1,28 @@
 //! Output streams: results go to standard output, status messages to standard error. Color is used only on a terminal.
+//!
+//! All output passes through here, and names and messages come from other users. So each function escapes what a
+//! terminal would act on, even in a pipe, which often ends at one. The exceptions are [`Output::raw`], and
+//! [`Output::payload`] in a pipe.
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::sync::LazyLock;
 
 use jiff::Zoned;
+use natterjack_text::{is_unprintable, printable};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::table::Style;
-use super::{Sheet, Table};
+use super::{Sheet, Styled, Table};
 
 /// Writes a line to standard output.
 macro_rules! outln {
     ($session:expr, $($text:tt)*) => { $session.out.line(format_args!($($text)*)) };
 }
 pub(crate) use outln;
+
+const BORDERS: [char; 11] = ['│', '─', '╭', '╮', '╰', '╯', '├', '┤', '┬', '┴', '┼'];
 
 /// The buffer of standard output. It is global, like the stream itself, so that every prompt can flush it first.
 static STDOUT: LazyLock<Mutex<BufWriter<Stdout>>> =
@@ -31,24 +38,49 @@ pub(crate) fn flush_stdout() -> io::Result<()> {
 pub(crate) struct Output {
     /// Whether tables and sheets are printed as JSON.
     pub(crate) json: bool,
-    color: Option<&'static str>,
+    /// The name of the color for table borders.
+    scheme: String,
 }
 
 impl Output {
-    /// `scheme` is the name of the color for table borders.
     pub(crate) fn new(json: bool, scheme: &str) -> Self {
-        let has_color = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         Self {
             json,
-            color: color_code(scheme).filter(|_| has_color),
+            scheme: scheme.to_owned(),
         }
     }
 
+    /// Prints `text`, which may have several lines, and a line feed.
     pub(crate) fn line(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
-        writeln!(STDOUT.lock(), "{text}")
+        self.styled(Styled::new(text).push('\n'))
     }
 
-    pub(crate) fn bytes(&self, bytes: &[u8]) -> io::Result<()> {
+    /// Prints an entry of a list on exactly one line.
+    pub(crate) fn item(&self, text: &str) -> io::Result<()> {
+        self.line(format_args!("{}", printable(text)))
+    }
+
+    /// Prints `text` without adding a line feed.
+    pub(crate) fn text(&self, text: &str) -> io::Result<()> {
+        self.styled(&Styled::new(text))
+    }
+
+    pub(crate) fn styled(&self, text: &Styled) -> io::Result<()> {
+        self.raw(text.as_str().as_bytes())
+    }
+
+    /// Prints a payload: escaped on a terminal, and otherwise byte for byte.
+    pub(crate) fn payload(&self, bytes: &[u8]) -> io::Result<()> {
+        static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+        if *IS_TERMINAL {
+            self.text(&String::from_utf8_lossy(bytes).replace("\r\n", "\n"))
+        } else {
+            self.raw(bytes)
+        }
+    }
+
+    /// Prints `bytes` unescaped, for a user who asked for that with `--raw`.
+    pub(crate) fn raw(&self, bytes: &[u8]) -> io::Result<()> {
         STDOUT.lock().write_all(bytes)
     }
 
@@ -72,7 +104,12 @@ impl Output {
 
     /// Prints `value` as one line of JSON, for streaming output.
     pub(crate) fn json_line(&self, value: &Value) -> io::Result<()> {
-        self.line(format_args!("{value}"))
+        self.json_text(&value.to_string())
+    }
+
+    /// Prints serialized JSON and a line feed.
+    pub(crate) fn json_text(&self, json: &str) -> io::Result<()> {
+        self.line(format_args!("{}", escape_json(json)))
     }
 
     pub(crate) fn flush(&self) -> io::Result<()> {
@@ -82,41 +119,57 @@ impl Output {
     /// Pretty-prints `value`.
     pub(crate) fn json(&self, value: &Value) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(value)?;
-        Ok(self.line(format_args!("{text}"))?)
+        Ok(self.json_text(&text)?)
     }
 
     pub(crate) fn table(&self, table: &Table) -> anyhow::Result<()> {
         if self.json {
             return self.json(&table.to_json());
         }
-        let mut text = table.render(Style::from_environment());
-        if let Some(color) = self.color {
-            for border in ['│', '─', '╭', '╮', '╰', '╯', '├', '┤', '┬', '┴', '┼'] {
-                text = text.replace(border, &format!("{color}{border}\x1b[0m"));
-            }
+        let (text, mut styled) = (table.render(Style::from_environment()), Styled::default());
+        if self.scheme.is_empty() {
+            return Ok(self.line(format_args!("{text}"))?);
         }
-        Ok(self.line(format_args!("{text}"))?)
+        for part in text.split_inclusive(BORDERS) {
+            let (cell, border) = part.split_at(part.trim_end_matches(BORDERS).len());
+            styled.push(cell).colored(border, &self.scheme);
+        }
+        Ok(self.styled(styled.push('\n'))?)
     }
 
     pub(crate) fn sheet(&self, sheet: &Sheet) -> anyhow::Result<()> {
         if self.json {
             self.json(&sheet.to_json())
         } else {
-            Ok(self.bytes(sheet.render().as_bytes())?)
+            Ok(self.text(&sheet.render())?)
         }
     }
 }
 
-fn color_code(scheme: &str) -> Option<&'static str> {
-    Some(match scheme {
-        "red" => "\x1b[31m",
-        "green" => "\x1b[32m",
-        "yellow" => "\x1b[33m",
-        "blue" => "\x1b[34m",
-        "magenta" => "\x1b[35m",
-        "cyan" => "\x1b[36m",
-        _ => return None,
-    })
+/// Writes a payload that arrives in parts, with [`Output::payload`].
+impl Write for &Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.payload(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        flush_stdout()
+    }
+}
+
+/// Replaces the unprintable characters that JSON allows in strings, such as DEL and the C1 controls, with its escapes.
+pub(crate) fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        match c {
+            // These can only be white space between values.
+            '\r' => {}
+            '\n' | '\t' => escaped.push(c),
+            c if is_unprintable(c) => escaped += &format!("\\u{:04x}", u32::from(c)),
+            c => escaped.push(c),
+        }
+    }
+    escaped
 }
 
 /// Writes a timestamped status line to standard error.
@@ -124,30 +177,26 @@ pub(crate) fn log(text: impl fmt::Display) {
     // Keeps the order of results and messages on a terminal. A failure shows again at the last flush.
     drop(flush_stdout());
     let time = Zoned::now().strftime("%H:%M:%S");
-    // There is nowhere to report a failure to write to standard error.
-    drop(writeln!(io::stderr().lock(), "{time} {text}"));
+    write_stderr(format_args!("{time} {text}\n"));
 }
 
 /// Writes to standard error, without a timestamp or newline.
 pub(crate) fn write_stderr(text: impl fmt::Display) {
-    drop(write!(io::stderr().lock(), "{text}"));
+    draw_stderr(&Styled::new(text));
+}
+
+/// Writes text with colors or cursor movements to standard error.
+pub(crate) fn draw_stderr(text: &Styled) {
+    // There is nowhere to report a failure to write to standard error.
+    drop(io::stderr().write_all(text.as_str().as_bytes()));
 }
 
 /// Clears the screen if standard output is a terminal.
 pub(crate) fn clear(out: &Output) -> io::Result<()> {
     if io::stdout().is_terminal() {
-        out.bytes(b"\x1b[2J\x1b[H")
+        out.styled(Styled::default().control("\x1b[2J\x1b[H"))
     } else {
         Ok(())
-    }
-}
-
-/// Colors `text` if standard output is a terminal and `NO_COLOR` is unset.
-pub(crate) fn colorize(text: &str, color: &str) -> String {
-    let wanted = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    match color_code(color).filter(|_| wanted) {
-        Some(code) => format!("{code}{text}\x1b[0m"),
-        None => text.to_owned(),
     }
 }
 
@@ -157,4 +206,17 @@ pub(crate) fn terminal_size() -> (usize, usize) {
         .ok()
         .filter(|size| size.ws_col > 0 && size.ws_row > 0)
         .map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let value = serde_json::json!({"a\u{9b}": "\x1b\x7f\u{202e}\r\n\\"});
+        let text = escape_json(&serde_json::to_string_pretty(&value).unwrap());
+        assert_eq!(Styled::new(&text).as_str(), text);
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
+    }
 }

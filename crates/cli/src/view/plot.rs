@@ -1,5 +1,7 @@
 //! Renders bar charts and time series as text.
 
+use natterjack_text::printable;
+
 use super::human;
 use crate::input::values::{to_f64, truncate};
 
@@ -10,7 +12,10 @@ pub(crate) fn bars(
     width: usize,
     show: impl Fn(f64) -> String,
 ) -> String {
-    let mut data = data.to_vec();
+    let mut data: Vec<_> = data
+        .iter()
+        .map(|(name, value)| (printable(name), *value))
+        .collect();
     data.sort_by(|a, b| a.1.total_cmp(&b.1));
     let max = data.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let longest = data

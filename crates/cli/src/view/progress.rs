@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::human;
-use super::output::write_stderr;
+use super::output::draw_stderr;
+use super::{Styled, human};
 use crate::input::values::to_f64;
 
 const WIDTH: usize = 40;
@@ -55,7 +55,7 @@ impl Progress {
         state.done += more;
         if state.drawn.is_none_or(|drawn| drawn.elapsed() >= REDRAW_INTERVAL) {
             state.drawn = Some(Instant::now());
-            write_stderr(self.draw(state.done));
+            draw_stderr(&self.draw(state.done));
         }
     }
 
@@ -73,7 +73,7 @@ impl Progress {
         }
     }
 
-    fn draw(&self, done: u64) -> String {
+    fn draw(&self, done: u64) -> Styled {
         let total = self.total.max(done);
         let filled = (u128::from(done) * WIDTH as u128).checked_div(total.into());
         let filled = filled
@@ -93,7 +93,11 @@ impl Progress {
             ),
         };
         let bar = format!("{}{}", "█".repeat(filled), "░".repeat(WIDTH - filled));
-        format!("\r{bar} {done} of {total}, {rate}/s\x1b[K")
+        let mut line = Styled::default();
+        line.control("\r")
+            .push(format_args!("{bar} {done} of {total}, {rate}/s"))
+            .control("\x1b[K");
+        line
     }
 }
 
@@ -101,7 +105,7 @@ impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(state) = &self.state {
             let done = state.lock().done;
-            write_stderr(self.draw(done) + "\n");
+            draw_stderr(self.draw(done).push('\n'));
         }
     }
 }

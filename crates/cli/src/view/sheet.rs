@@ -1,5 +1,6 @@
 //! Sheets: labeled values in sections, laid out like the info views of the official `nats` CLI.
 
+use natterjack_text::printable;
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr;
 
@@ -83,7 +84,7 @@ impl Sheet {
     pub(crate) fn render(&self) -> String {
         let longest = |line: &Line| {
             if let Line::Row(label, _) = line {
-                label.width()
+                printable(label).width()
             } else {
                 0
             }
@@ -91,19 +92,20 @@ impl Sheet {
         let longest = self.lines.iter().map(longest).max().unwrap_or(0);
         let mut text = String::new();
         if !self.heading.is_empty() {
-            text = format!("{}\n\n", self.heading);
+            text = format!("{}\n\n", printable(&self.heading));
         }
         for line in &self.lines {
             let follows_blank = text.is_empty() || text.ends_with("\n\n");
             match line {
                 Line::Row(label, cell) => {
+                    let label = printable(label);
                     let colon = if label.is_empty() { ' ' } else { ':' };
                     let space = " ".repeat(longest - label.width() + 2);
                     text += &format!("{space}{label}{colon} {}\n", cell.text);
                 }
                 Line::Section(title) => {
                     let before = if follows_blank { "" } else { "\n" };
-                    text += &format!("{before}{title}:\n\n");
+                    text += &format!("{before}{}:\n\n", printable(title));
                 }
                 Line::Blank if !follows_blank => text.push('\n'),
                 Line::Blank => {}

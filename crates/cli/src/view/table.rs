@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use natterjack_text::printable;
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
 
@@ -47,9 +48,12 @@ impl Style {
 
 impl Table {
     pub(crate) fn new(title: impl Into<String>, headers: &[&str]) -> Self {
-        let headers = headers.iter().map(|header| (*header).to_owned()).collect();
+        let headers = headers
+            .iter()
+            .map(|header| printable(header).into_owned())
+            .collect();
         Self {
-            title: title.into(),
+            title: printable(&title.into()).into_owned(),
             headers,
             ..Self::default()
         }
@@ -129,12 +133,7 @@ impl Table {
         let mut widths = vec![0; self.headers.len()];
         for line in self.lines() {
             for (width, cell) in widths.iter_mut().zip(line) {
-                *width = cell
-                    .lines()
-                    .map(UnicodeWidthStr::width)
-                    .max()
-                    .unwrap_or(0)
-                    .max(*width);
+                *width = cell.width().max(*width);
             }
         }
         let inner: usize = widths
@@ -186,23 +185,12 @@ impl Table {
     }
 }
 
-/// Renders a row, which spans several lines if a cell does.
 fn row<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> String {
-    let cells: Vec<Vec<&str>> = cells.map(|cell| cell.lines().collect()).collect();
-    let height = cells.iter().map(Vec::len).max().unwrap_or(1).max(1);
     let mut text = String::new();
-    for line in 0..height {
-        for (index, width) in widths.iter().enumerate() {
-            let cell = cells
-                .get(index)
-                .and_then(|lines| lines.get(line))
-                .copied()
-                .unwrap_or_default();
-            text += &format!("│ {cell}{} ", " ".repeat(width.saturating_sub(cell.width())));
-        }
-        text += "│\n";
+    for (width, cell) in widths.iter().zip(cells.chain(std::iter::repeat(""))) {
+        text += &format!("│ {cell}{} ", " ".repeat(width.saturating_sub(cell.width())));
     }
-    text
+    text + "│\n"
 }
 
 #[cfg(test)]
@@ -223,6 +211,22 @@ mod tests {
         let width = text.lines().next().unwrap().width();
         assert!(text.lines().all(|line| line.width() == width), "{text}");
         assert!(text.contains("│ A    │ 2.0 KiB      │"), "{text}");
+    }
+
+    #[test]
+    fn a_cell_adds_no_line_and_no_escape_sequence() {
+        let mut table = Table::new("\x1b[2J", &["\x07"]);
+        table.row(["a\nb\r\u{9b}".into()]);
+        for (style, lines) in [
+            (Style::Boxes, 7),
+            (Style::Csv, 2),
+            (Style::Tsv, 2),
+            (Style::Markdown, 4),
+        ] {
+            let text = table.render(style);
+            assert_eq!(text.matches(char::is_control).count(), lines, "{text}");
+        }
+        assert!(table.render(Style::Boxes).contains(r"│ a\nb\r\u{9b} │"));
     }
 
     #[test]

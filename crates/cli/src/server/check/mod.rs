@@ -15,6 +15,7 @@ use natterjack_jsapi::{GoTime, Nanos};
 use regex::bytes::Regex;
 use serde_json::Value;
 
+use crate::files;
 use crate::input::values::{now, to_f64};
 use crate::session::Session;
 use crate::view::{human, outln};
@@ -78,7 +79,9 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
     };
     let (text, code) = outcome.render(format, &name("namespace", "nats_server_check"))?;
     match args.non_empty("outfile") {
+        // Public: a collector that runs as another user reads it, and it has no messages or secrets.
         Some(file) => std::fs::write(file, text + "\n").with_context(|| file.to_owned())?,
+        None if format.eq_ignore_ascii_case("json") => session.out.json_text(text.trim_end())?,
         None => outln!(session, "{}", text.trim_end())?,
     }
     Ok(code.into())
@@ -232,13 +235,8 @@ async fn request(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
 /// Checks the expiry of a credentials file.
 fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let file = session.args.require("credential")?;
-    let text = std::fs::read_to_string(file).context("credential not accessible")?;
-    let token = text
-        .split(['\r', '\n'])
-        .map(str::trim)
-        .find(|line| line.starts_with("ey"))
-        .context("the file does not contain a JWT")?;
-    let claims = crate::tools::jwt::claims(token)?;
+    let text = files::read_text(file).context("credential not accessible")?;
+    let claims = crate::tools::jwt::claims(crate::tools::jwt::find(&text)?)?;
     let expires = claims["exp"].as_i64().unwrap_or(0);
     let left = GoTime(expires.saturating_mul(1_000_000_000))
         .0

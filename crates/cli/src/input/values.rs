@@ -1,13 +1,11 @@
 //! Parses command-line values: numbers, sizes, durations, times and lists. Errors describe the expected format.
 
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_text::units;
 
-const NANOS_PER_DAY: f64 = 86_400e9;
-
-/// Parses an integer; `_` and `,` may group its digits.
+/// Parses an integer; `_` and `,` may separate groups of three digits.
 pub(crate) fn number(text: &str) -> Result<i64, String> {
-    let digits: String = text.chars().filter(|c| !matches!(c, '_' | ',')).collect();
-    digits.parse().map_err(|_| "not an integer".to_owned())
+    units::integer(text).map_err(|error| error.to_string())
 }
 
 /// Parses a finite floating-point number.
@@ -18,96 +16,22 @@ pub(crate) fn float(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "not a number".to_owned())
 }
 
-/// Parses a size such as `4096`, `1.5GB` or `64k`; -1 is unlimited. Units are powers of 1024, as in the official `nats`
-/// CLI.
+/// Parses a size such as `4096`, `1.5GB` or `64k`. A negative number is -1, which means unlimited.
 pub(crate) fn size(text: &str) -> Result<i64, String> {
-    const UNITS: [(&str, i32); 5] = [("", 0), ("k", 1), ("m", 2), ("g", 3), ("t", 4)];
-    let text = text.trim();
-    if text.starts_with('-') {
+    if text.trim_start().starts_with('-') {
         return number(text).map(|_| -1);
     }
-    if let Ok(bytes) = number(text) {
-        return Ok(bytes);
-    }
-    let end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (count, unit) = text.split_at(end);
-    let unit = unit.trim().to_ascii_lowercase();
-    let short = unit
-        .strip_suffix("ib")
-        .or_else(|| unit.strip_suffix('b'))
-        .unwrap_or(&unit);
-    let power = UNITS
-        .iter()
-        .find(|(name, _)| *name == short)
-        .map(|(_, power)| *power);
-    let bytes = count
-        .parse::<f64>()
-        .ok()
-        .zip(power)
-        .map(|(count, power)| count * 1024f64.powi(power));
-    match bytes {
-        Some(bytes) if bytes < 9.2e18 => Ok(truncate(bytes)),
-        Some(_) => Err("too large".to_owned()),
-        None => Err("not a size such as 4096, 64KB or 1.5GB".to_owned()),
-    }
+    units::size(text).map_err(|error| error.to_string())
 }
 
-/// Parses a Go duration, extended with days, weeks, months and years: `1y`, `2d12h`, `1.5s`. A negative value means
-/// none.
+/// Parses a duration such as `1y`, `2d12h` or `1.5s`. A negative one, also a bare -1, means none.
 pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
-    let invalid = || "not a duration such as 30s, 2h or 1y".to_owned();
-    let text = text.trim();
-    if matches!(text, "0" | "-1") {
-        return Ok(Nanos(text.parse().unwrap_or(0)));
+    if text.trim() == "-1" {
+        return Ok(Nanos(-1));
     }
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    let mut total = 0f64;
-    while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(invalid)?;
-        let (count, tail) = rest.split_at(end);
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let count: f64 = count.parse().map_err(|_| invalid())?;
-        total += count * nanos_of(unit).ok_or_else(invalid)?;
-        rest = tail;
-    }
-    if text.is_empty() || total > 9.2e18 {
-        return Err(if text.is_empty() {
-            invalid()
-        } else {
-            "too long".to_owned()
-        });
-    }
-    Ok(Nanos(if negative {
-        -truncate(total)
-    } else {
-        truncate(total)
-    }))
-}
-
-fn nanos_of(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" => 1.0,
-        "us" | "µs" | "μs" => 1e3,
-        "ms" => 1e6,
-        "s" => 1e9,
-        "m" => 60e9,
-        "h" => 3600e9,
-        "d" | "D" => NANOS_PER_DAY,
-        "w" | "W" => 7.0 * NANOS_PER_DAY,
-        "M" => 30.0 * NANOS_PER_DAY,
-        "y" | "Y" => 365.0 * NANOS_PER_DAY,
-        _ => return None,
-    })
+    units::duration(text)
+        .map(Nanos)
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a timestamp in RFC 3339 or in local time (`2026-12-18 14:00:00`), or a duration relative to now: in the past
@@ -205,7 +129,7 @@ mod tests {
             assert_eq!(duration(text), Ok(Nanos::from_secs(seconds)), "{text}");
         }
         assert_eq!(duration("300ms"), Ok(Nanos::from_millis(300)));
-        for bad in ["", "x", "5", "1x", "h", "99999y", "1h 2"] {
+        for bad in ["", "x", "5", "1x", "h", "99999y", "1h 2", "1.000h"] {
             assert!(duration(bad).is_err(), "{bad}");
         }
     }
@@ -223,7 +147,7 @@ mod tests {
         ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for bad in ["", "x", "5X", "GB", "9999999999TB"] {
+        for bad in ["", "x", "5X", "GB", "9999999999TB", "100.000", "1,5", "1,5GB"] {
             assert!(size(bad).is_err(), "{bad}");
         }
     }

@@ -33,6 +33,9 @@ const RECORDED_FLAGS: [&str; 12] = [
     "kv-compact",
 ];
 
+/// The recorded flags whose values an obfuscated copy may show.
+const NUMERIC_FLAGS: [&str; 5] = ["after", "before", "first-seq", "last-seq", "last-per-subject"];
+
 /// Statistics of an edit.
 #[derive(Default)]
 struct Report {
@@ -229,7 +232,10 @@ fn build_meta(
         "version": format!("natterjack {}", env!("CARGO_PKG_VERSION")), "options": recorded_flags(args), "source_digest": backup.digest()?,
     });
     if let Some(obfuscator) = obfuscator {
-        obfuscator.meta(&mut meta);
+        meta["config"] = obfuscator.stream_config(&meta["config"]);
+        if let Some(source) = meta.get_mut("source") {
+            *source = obfuscator.recording(source);
+        }
         meta["edit"]["obfuscated"] = true.into();
     }
     Ok(meta)
@@ -261,6 +267,8 @@ fn recorded_flags(args: &Args) -> Vec<String> {
         values.sort_unstable();
         if flag == "kv-compact" {
             all.extend(args.is_on(flag).then(|| flag.to_owned()));
+        } else if args.is_on("obfuscate") && !NUMERIC_FLAGS.contains(&flag) {
+            all.extend(values.iter().map(|_| format!("{flag}=[REDACTED]")));
         } else {
             all.extend(values.iter().map(|value| format!("{flag}={value}")));
         }

@@ -252,6 +252,12 @@ fn names_in_a_backup_are_hidden_and_found_again() {
         &format!("backup lookup {at}/shared.keys.json {name} {subject}"),
     );
     assert!(found.starts_with("S\ns."), "{found}");
+    ok(
+        &server,
+        &format!("backup edit {at}/full {at}/some --obfuscate --subject s.7 --payload-match load"),
+    );
+    let meta = std::fs::read_to_string(dir.path().join("some/backup.json")).unwrap();
+    assert!(!meta.contains("s.7") && !meta.contains("=load"), "{meta}");
     // The same key gives the same names.
     ok(
         &server,

@@ -200,3 +200,36 @@ fn losses_are_counted_and_need_force() {
     ok(&server, "kv compact B -f");
     assert_eq!(json(&server, "str state KV_B -j")["state"]["messages"], 3);
 }
+
+#[test]
+fn a_benchmark_reuses_only_what_a_benchmark_created() {
+    let server = Server::start();
+    let lines = [
+        "bench js pub sync b --create --purge --msgs 1",
+        "bench js consume --msgs 1",
+        "bench kv put --msgs 1",
+        "bench kv put --msgs 1 --purge",
+    ];
+    for line in lines.iter().chain(&lines) {
+        ok(&server, line);
+    }
+    for line in [
+        "str rm benchstream -f",
+        "kv del benchbucket -f",
+        "str add benchstream --subjects b --defaults",
+        "con add benchstream nats-bench --pull --defaults",
+        "pub -J b mine",
+        "kv add benchbucket",
+        "kv put benchbucket 0 mine",
+    ] {
+        ok(&server, line);
+    }
+    for line in lines
+        .iter()
+        .chain(&["bench js pub sync b --create", "bench js ordered --purge"])
+    {
+        assert!(fails(&server, line).contains("--force"), "{line}");
+    }
+    assert!(ok(&server, "str get benchstream 1").contains("mine"));
+    assert_eq!(ok(&server, "kv get benchbucket 0 --raw"), "mine");
+}

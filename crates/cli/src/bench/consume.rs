@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use natterjack_changes::Count;
+use natterjack_changes::{Count, Effect};
 use natterjack_client::Message;
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (stream(session)?, args.require("consumer")?);
     let info = crate::stream::info(session, stream).await?;
-    if info["config"]["retention"] == "workqueue" && !super::OWN_NAMES.contains(&stream) {
+    if info["config"]["retention"] == "workqueue" && !super::is_own(&info) {
         let stored = info["state"]["messages"].as_u64().unwrap_or(0);
         let count = Count::AtMost(stored.min(args.count("msgs")?.unwrap_or(u64::MAX)));
         preview::confirm(
@@ -34,20 +34,21 @@ pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
         .api(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null)
         .await
     {
-        let impact = natterjack_changes::consumer::delete(session, &info).await?;
-        super::confirm(
-            session,
-            &format!("replace consumer {consumer}"),
-            consumer,
-            &impact,
-        )?;
+        let mut impact = natterjack_changes::consumer::delete(session, &info).await?;
+        if impact.is_harmless() && !super::is_created_by_bench(&info) {
+            impact.effects.push(Effect {
+                setting: "consumer",
+                text: "replaces a consumer that no benchmark created".to_owned(),
+            });
+        }
+        super::confirm(session, &format!("replace consumer {consumer}"), &info, &impact)?;
         session
             .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
             .await?;
     }
     let mut config = json!({
         "name": consumer, "durable_name": consumer, "deliver_policy": "all", "replay_policy": "instant",
-        "ack_policy": args.text("acks").unwrap_or("explicit"), "max_deliver": -1,
+        "ack_policy": args.text("acks").unwrap_or("explicit"), "max_deliver": -1, "description": super::DESCRIPTION,
         "max_ack_pending": args.count("batch")?.unwrap_or(500) * args.count("clients")?.unwrap_or(1) * 2,
     });
     set_filters(&mut config, &args.list("filter"));

@@ -17,6 +17,7 @@ use natterjack_client::{Client, HeaderBlock};
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
 
+use crate::files;
 use crate::input::values::to_f64;
 use crate::messaging::publish::SLEEP_FLAG;
 use crate::session::{Session, sleep};
@@ -35,6 +36,8 @@ const PROGRESS_BATCH: u64 = 256;
 
 /// The default names of the stream, the bucket's stream and the consumer.
 const OWN_NAMES: [&str; 3] = ["benchstream", "KV_benchbucket", "nats-bench"];
+/// The description of what a benchmark creates. A name alone does not tell that from a user's own.
+const DESCRIPTION: &str = "Created by natterjack bench";
 
 /// Shared by all clients of a benchmark.
 #[derive(Debug)]
@@ -131,7 +134,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
     outln!(session, "\n{}", stats::report(title(path), &results, size))?;
     if let Some(file) = session.args.non_empty("csv") {
-        std::fs::write(file, stats::csv(&results, size)).with_context(|| file.to_owned())?;
+        files::write(file, stats::csv(&results, size))?;
         outln!(session, "Saved metric data in csv file {file}")?;
     }
     Ok(())
@@ -197,18 +200,29 @@ async fn prepare(session: &Session, path: &str) -> anyhow::Result<()> {
 
 async fn purge(session: &Session, stream: &str) -> anyhow::Result<()> {
     let impact = preview::purge(session, stream, &json!({})).await?;
-    confirm(session, &format!("purge stream {stream}"), stream, &impact)?;
+    let info = crate::stream::info(session, stream).await?;
+    confirm(session, &format!("purge stream {stream}"), &info, &impact)?;
     session
         .api(&format!("STREAM.PURGE.{stream}"), &Value::Null)
         .await
         .map(drop)
 }
 
-/// Asks before data of the stream or consumer `name` is lost, unless that is the benchmarks' own.
-fn confirm(session: &Session, what: &str, name: &str, impact: &Impact) -> anyhow::Result<()> {
+/// Whether a benchmark created the stream or consumer with this `info`.
+fn is_created_by_bench(info: &Value) -> bool {
+    info["config"]["description"] == DESCRIPTION
+}
+
+/// Whether the stream or consumer with this `info` is the benchmarks' own, which they reuse without asking.
+fn is_own(info: &Value) -> bool {
+    is_created_by_bench(info) && OWN_NAMES.iter().any(|name| info["config"]["name"] == *name)
+}
+
+/// Asks before data of the stream or consumer with this `info` is lost, unless that is the benchmarks' own.
+fn confirm(session: &Session, what: &str, info: &Value, impact: &Impact) -> anyhow::Result<()> {
     if impact.is_harmless() {
         Ok(())
-    } else if OWN_NAMES.contains(&name) {
+    } else if is_own(info) {
         preview::announce(session, impact)
     } else {
         preview::confirm(session, what, impact)

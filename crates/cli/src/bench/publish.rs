@@ -10,10 +10,10 @@ use natterjack_jsapi::headers::{BATCH_COMMIT, BATCH_ID, BATCH_SEQ, MSG_ID};
 use rand::RngExt;
 use serde_json::{Value, json};
 
-use super::{Worker, stream};
-use crate::ids;
+use super::{DESCRIPTION, Worker, is_created_by_bench, stream};
 use crate::kv::bucket::Kind;
 use crate::session::{Session, parse_response};
+use crate::{ids, preview};
 
 /// Maximum outstanding acks of a fast batch.
 const OUTSTANDING_ACKS_MAX: u64 = 2;
@@ -37,7 +37,7 @@ pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
         "max_consumers": -1, "max_msgs": -1, "max_msgs_per_subject": -1, "max_age": 0, "allow_direct": true,
         "storage": args.text("storage").unwrap_or("file"), "num_replicas": args.count("replicas")?.unwrap_or(1),
         "max_bytes": args.size("maxbytes")?.unwrap_or(1 << 30), "allow_atomic": session.args.path.ends_with("atomic"),
-        "allow_batched": session.args.path.ends_with("fast"),
+        "allow_batched": session.args.path.ends_with("fast"), "description": DESCRIPTION,
     });
     if let Some(window) = args.duration("dedupwindow")? {
         config["duplicate_window"] = window.0.into();
@@ -52,15 +52,20 @@ pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
             .await
             .map(drop);
     };
+    // A user's stream does not become the benchmarks' own by being used once.
+    config["description"] = current["config"]["description"]
+        .as_str()
+        .unwrap_or_default()
+        .into();
     let mut impact = natterjack_changes::stream::edit(session, &current, &config).await?;
-    if current["config"]["subjects"] != config["subjects"] {
+    if !is_created_by_bench(&current) || current["config"]["subjects"] != config["subjects"] {
         let text = "replaces the stream's subjects and limits".to_owned();
         impact.effects.push(Effect {
             setting: "subjects",
             text,
         });
     }
-    super::confirm(session, &format!("edit stream {name}"), name, &impact)?;
+    super::confirm(session, &format!("edit stream {name}"), &current, &impact)?;
     session
         .api(&format!("STREAM.UPDATE.{name}"), &config)
         .await
@@ -72,20 +77,24 @@ pub(super) async fn prepare_bucket(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let bucket = args.require("bucket")?;
     let stream = Kind::KeyValue.stream(bucket)?;
-    if session
-        .api(&format!("STREAM.INFO.{stream}"), &Value::Null)
-        .await
-        .is_err()
-    {
+    let Ok(info) = session.api(&format!("STREAM.INFO.{stream}"), &Value::Null).await else {
         let config = json!({
             "name": stream, "subjects": [format!("$KV.{bucket}.>")], "discard": "new", "allow_rollup_hdrs": true,
             "deny_delete": true, "allow_direct": true, "max_msgs_per_subject": args.count("history")?.unwrap_or(1),
             "storage": args.text("storage").unwrap_or("file"), "num_replicas": args.count("replicas")?.unwrap_or(1),
             "max_bytes": args.size("maxbytes")?.unwrap_or(1 << 30), "max_msgs": -1, "max_consumers": -1,
+            "description": DESCRIPTION,
         });
-        session.api(&format!("STREAM.CREATE.{stream}"), &config).await?;
-    } else if args.is_on("purge") {
+        return session
+            .api(&format!("STREAM.CREATE.{stream}"), &config)
+            .await
+            .map(drop);
+    };
+    if args.is_on("purge") {
         super::purge(session, &stream).await?;
+    } else if !is_created_by_bench(&info) && info["state"]["messages"] != 0 {
+        let effect = "overwrites the keys that are numbers, in a bucket that no benchmark created";
+        preview::confirm(session, &format!("write to bucket {bucket}"), effect)?;
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! `server generate`: writes starter configurations into a new directory. Prompts for values on a terminal, and uses
-//! the defaults otherwise.
+//! the defaults otherwise. With those, every port is on loopback, and clients and routes need a login.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 
+use crate::files;
 use crate::input::prompt;
 use crate::session::Session;
 use crate::view::outln;
@@ -33,10 +34,10 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
         "cluster" => cluster()?,
         _ => vec![("server.conf".to_owned(), leafnode()?)],
     };
-    std::fs::create_dir_all(target).with_context(|| target.display().to_string())?;
+    files::create_dir_all(target)?;
     for (name, text) in files {
         let path = target.join(name);
-        std::fs::write(&path, text).with_context(|| path.display().to_string())?;
+        files::write(&path, text)?;
         outln!(session, "{}", path.display())?;
     }
     Ok(())
@@ -83,13 +84,13 @@ fn prompt_or_default(question: &str, default: &str) -> anyhow::Result<String> {
 /// Prompts for the basic server settings and renders them.
 fn basic_settings(name: &str, port: &str) -> anyhow::Result<String> {
     let name = prompt_or_default("Unique server name", name)?;
-    let address = prompt_or_default("Address to listen on", "0.0.0.0")?;
+    let address = prompt_or_default("Address for clients, or 0.0.0.0 for all", "127.0.0.1")?;
     let port = prompt_or_default("Port for clients", port)?;
     let monitor = prompt_or_default("Port for monitoring", "8222")?;
     let store = prompt_or_default("Directory for JetStream, or - for none", "./jetstream")?;
     let mut text = format!(
-        "# Unique server name.\nserver_name: \"{name}\"\n\n# Where clients connect.\n\
-         listen: \"{address}:{port}\"\n\n# Where monitoring data is served.\nhttp: \"{address}:{monitor}\"\n"
+        "# Unique server name.\nserver_name: \"{name}\"\n\n# Where clients connect. 0.0.0.0 also serves other machines.\n\
+         listen: \"{address}:{port}\"\n\n# Where monitoring data is served, without a login.\nhttp: \"127.0.0.1:{monitor}\"\n"
     );
     if store != "-" {
         write!(
@@ -139,15 +140,15 @@ fn single() -> anyhow::Result<String> {
 }
 
 fn cluster() -> anyhow::Result<Vec<(String, String)>> {
-    let accounts = accounts();
+    let (accounts, password) = (accounts(), ids::unique());
     let routes: Vec<String> = (1..=3)
-        .map(|n| format!("\"nats://127.0.0.1:{}\"", 6221 + n))
+        .map(|n| format!("\"nats://route:{password}@127.0.0.1:{}\"", 6221 + n))
         .collect();
     let server = |n: u32| {
         let text = format!(
             "server_name: \"nats-{n}\"\nlisten: \"127.0.0.1:{}\"\nhttp: \"127.0.0.1:{}\"\n\njetstream {{\n  store_dir: \
              \"./jetstream-{n}\"\n}}\n\n# A server that reaches one of these routes discovers the others.\ncluster {{\n  name: nats\n  listen: \
-             \"127.0.0.1:{}\"\n  routes: [{}]\n}}\n{accounts}",
+             \"127.0.0.1:{}\"\n  authorization {{user: route, password: \"{password}\"}}\n  routes: [{}]\n}}\n{accounts}",
             4221 + n,
             8221 + n,
             6221 + n,
@@ -159,12 +160,12 @@ fn cluster() -> anyhow::Result<Vec<(String, String)>> {
 }
 
 fn leafnode() -> anyhow::Result<String> {
-    let mut text = basic_settings("leaf-1", "4222")?;
+    let mut text = basic_settings("leaf-1", "4222")? + &accounts();
     let url = prompt_or_default("URL of the other server", "tls://connect.ngs.global")?;
     let credentials = prompt_or_default("Credentials file for that server", "./leaf.creds")?;
     write!(
         text,
-        "\nleafnodes {{\n  remotes: [{{url: \"{url}\", credentials: \"{credentials}\"}}]\n}}\n"
+        "\nleafnodes {{\n  remotes: [{{url: \"{url}\", credentials: \"{credentials}\", account: APP}}]\n}}\n"
     )?;
     Ok(text)
 }

@@ -149,8 +149,8 @@ fn configurations_to_begin_with() {
     let password = text.split("user: app, password: \"").nth(1).unwrap();
     let password = password.split('"').next().unwrap();
     let text = text
-        .replace("0.0.0.0:4222", "127.0.0.1:-1")
-        .replace("http: \"0.0.0.0:8222\"", "")
+        .replace("127.0.0.1:4222", "127.0.0.1:-1")
+        .replace("http: \"127.0.0.1:8222\"", "")
         .replace("store_dir: \"./jetstream\"", "");
     let own = Server::configured(&text);
     assert!(fails(&own, "pub a b").contains("Authorization"));
@@ -158,10 +158,23 @@ fn configurations_to_begin_with() {
         &own,
         &format!("str add S --subjects s --defaults --user app --password {password}"),
     );
-    for kind in ["cluster", "leafnode"] {
+    for (kind, file, login) in [
+        ("server", "server.conf", "user: app"),
+        ("cluster", "server-2.conf", "authorization {user: route"),
+        ("leafnode", "server.conf", "account: APP"),
+    ] {
         ok(
             &server,
             &format!("server generate {target}-{kind} --source {kind}"),
+        );
+        let text = std::fs::read_to_string(format!("{target}-{kind}/{file}")).unwrap();
+        let mut ports = text
+            .lines()
+            .filter(|line| line.contains("listen:") || line.starts_with("http:"));
+        assert!(ports.all(|line| line.contains("\"127.0.0.1:")), "{text}");
+        assert!(
+            text.contains(login) && text.contains("accounts {") && !text.contains(password),
+            "{text}"
         );
     }
 }

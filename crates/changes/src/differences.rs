@@ -1,5 +1,6 @@
 //! Compares two JSON configurations, field by field.
 
+use natterjack_jsapi::extensions::metadata::{Asset, Metadata};
 use serde_json::Value;
 
 /// A field that differs. A missing value is null.
@@ -14,11 +15,10 @@ pub struct Difference {
 }
 
 /// Returns the fields that differ. Ignores the order of arrays and the metadata that servers add, and treats absent,
-/// zero and empty values as equal.
+/// zero and empty values as equal. The `natterjack.*` settings that `new` omits are no difference, since they are kept.
 #[must_use]
 pub fn differences(old: &Value, new: &Value) -> Vec<Difference> {
-    let [old, new] = [old, new].map(|config| {
-        let mut config = config.clone();
+    let [old, new] = [old.clone(), with_kept_settings(old, new)].map(|mut config| {
         strip_server_metadata(&mut config);
         config
     });
@@ -33,6 +33,24 @@ pub fn differences(old: &Value, new: &Value) -> Vec<Difference> {
             new: new[key].clone(),
         })
         .collect()
+}
+
+/// The configuration of a stream or consumer after an update from `old` to `new`, which keeps the `natterjack.*` settings
+/// that it omits.
+#[must_use]
+pub fn with_kept_settings(old: &Value, new: &Value) -> Value {
+    let metadata = |config: &Value| serde_json::from_value::<Option<Metadata>>(config["metadata"].clone());
+    let mut new = new.clone();
+    if let (Ok(Some(before)), Ok(after), true) = (metadata(old), metadata(&new), new.is_object()) {
+        let mut after = after.unwrap_or_default();
+        for asset in [Asset::Stream, Asset::Consumer] {
+            asset.keep_omitted(&before, &mut after);
+        }
+        if !after.is_empty() {
+            new["metadata"] = after.into_iter().collect();
+        }
+    }
+    new
 }
 
 /// Removes the metadata that servers add.

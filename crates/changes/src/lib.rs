@@ -19,7 +19,7 @@ pub mod stream;
 mod tests;
 mod tier;
 
-pub use differences::{Difference, differences, strip_server_metadata};
+pub use differences::{Difference, differences, strip_server_metadata, with_kept_settings};
 pub use impact::{Count, Effect, Impact, thousands};
 pub use natterjack_jsapi::json::JsonError;
 pub use queries::Api;

@@ -43,6 +43,18 @@ fn differences_ignore_equivalent_values() {
 }
 
 #[test]
+fn only_none_is_a_difference_in_our_settings() {
+    for key in ["natterjack.dead_letter", "natterjack.tier"] {
+        let with = |value| json!({"metadata": {key: value}});
+        assert_eq!(differences(&with("x"), &json!({})), []);
+        assert_eq!(
+            differences(&with("x"), &with("none"))[0].new,
+            json!({key: "none"})
+        );
+    }
+}
+
+#[test]
 fn counts_become_bounds_when_requests_fail() {
     for (new, expected) in [
         (json!({"MAX_MSGS": 500}), Count::Exactly(1500)),

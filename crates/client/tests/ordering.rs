@@ -24,7 +24,14 @@ async fn a_key_waits_until_its_message_is_a_dead_letter() {
         .max_delayed(Some(9));
     let stored = js.create_consumer("ORDERS", &config).await.unwrap().config;
     assert_eq!(stored.settings().max_delayed, Some(9));
-    assert_eq!(stored.max_delayed(None).settings().max_delayed, None);
+    let updated = js
+        .create_or_update_consumer("ORDERS", &pull("worker").max_delayed(None))
+        .await;
+    let settings = updated.unwrap().config.settings();
+    assert_eq!(
+        (settings.max_delayed, settings.order_by),
+        (None, Some(OrderBy::Subject))
+    );
     fill(&js, 2).await;
     let (worker, wait) = (
         js.pull_consumer("ORDERS", "worker").unwrap(),

@@ -23,7 +23,7 @@ use futures_util::future::BoxFuture;
 pub use node::{Disposal, LocalReplica, Node, Notice, Service, Settings, Task};
 pub use peer::{
     LEVEL_CONSUMER_SETTINGS, LEVEL_CONSUMERS, LEVEL_INCOMING, LEVEL_MQTT5, LEVEL_RECOVERY, LEVEL_REPAIR,
-    LEVEL_TIERS, LEVEL_WORKERS, Peer,
+    LEVEL_TIERS, LEVEL_UNITS, LEVEL_WORKERS, Peer,
 };
 
 /// The background tasks of a server, with names for the log. They end when `node` is dropped.

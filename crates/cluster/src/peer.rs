@@ -22,6 +22,8 @@ pub const LEVEL_INCOMING: u32 = 7;
 pub const LEVEL_MQTT5: u32 = 8;
 /// The protocol level that introduced tiered storage, whose entries and stubs earlier versions cannot read.
 pub const LEVEL_TIERS: u32 = 9;
+/// The protocol level from which settings may have weeks, fractions of days and groups of digits.
+pub const LEVEL_UNITS: u32 = 10;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -23,7 +23,9 @@ fn ensure(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
 
 /// Makes sure that only messages which the user has pulled become dead letters. A consumer keeps running after `read` is
 /// narrowed, and the user could read in its dead letters the messages that expire, or that a push consumer sends in vain.
-fn confine_dead_letters(config: &mut ConsumerConfig) -> Result<(), Refusal> {
+/// What the `old` consumer has may stay, as long as its dead-letter subject does.
+fn confine_dead_letters(config: &mut ConsumerConfig, old: Option<&ConsumerConfig>) -> Result<(), Refusal> {
+    let old = old.filter(|old| old.metadata.get(DEAD_LETTER) == config.metadata.get(DEAD_LETTER));
     let is_push = !config.deliver_subject.is_empty();
     for key in is_push
         .then_some(DEAD_LETTER)
@@ -32,11 +34,12 @@ fn confine_dead_letters(config: &mut ConsumerConfig) -> Result<(), Refusal> {
     {
         match config.metadata.get(key).map(String::as_str) {
             Some("" | OFF) => {}
+            Some(value) if old.is_some_and(|old| old.metadata.get(key).is_some_and(|own| own == value)) => {}
             Some(value) => {
                 let is_off = key == DEAD_LETTER_EXPIRED && value.eq_ignore_ascii_case("false");
                 ensure(is_off, Refusal::DeadLetters)?;
             }
-            // Opt out of the server's policies, also of later ones. They apply to no other ack policy.
+            // Opt out of the default and of the server's policies, also of later ones. They apply to no other ack policy.
             None if config.ack_policy == AckPolicy::Explicit => {
                 config.metadata.insert(key.to_owned(), OFF.to_owned());
             }
@@ -144,7 +147,7 @@ impl Caller {
             ensure(stream.retention != Retention::WorkQueue, Refusal::WorkQueue)?;
             // The consumers of mirrors and sources are hidden from lists, exempt from limits, and renamed by the stream.
             ensure(!config.direct && !config.sourcing, Refusal::Sourcing)?;
-            confine_dead_letters(config)?;
+            confine_dead_letters(config, existing.same_name)?;
             self.check_consumer_filters(&stream.name, config)?;
             ensure(
                 existing.same_name.is_none_or(|old| self.owns(old)),

@@ -2,11 +2,13 @@
 //! other streams, and the versions of the other servers.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
-use natterjack_cluster::{LEVEL_CONSUMER_SETTINGS, LEVEL_WORKERS};
+use natterjack_cluster::{LEVEL_CONSUMER_SETTINGS, LEVEL_UNITS, LEVEL_WORKERS};
 use natterjack_jetstream::ConsumerView;
 use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::extensions::metadata::{Metadata, first_in_newer_notation, is_changed, is_off};
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, POLICY_PREFIX, PREFIX};
 use natterjack_jsapi::extensions::{
     DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT, ORDER_BY, OnDeadLetter,
@@ -41,6 +43,28 @@ pub(crate) fn check_versions(host: &Host, config: &ConsumerConfig) -> Result<(),
     Ok(())
 }
 
+/// Checks that every server of the cluster can parse the settings that a request for a stream or consumer changes.
+pub(crate) fn check_notation(host: &Host, stored: Option<&Metadata>, new: &Metadata) -> Result<(), String> {
+    let key = first_in_newer_notation(stored, new);
+    match key.and_then(|key| Some((key, host.server_before(LEVEL_UNITS)?))) {
+        Some((key, server)) => Err(format!(
+            "{key}: write a plain number, or a duration such as 36h, until the server {server:?} is upgraded"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Logs that the stream or consumer `asset` keeps the settings `kept` of its `metadata`.
+pub(crate) fn log_kept(asset: impl Display, kept: &[&str], metadata: &Metadata) {
+    let entries = kept
+        .iter()
+        .filter_map(|key| Some(format!("{key}={}", metadata.get(*key)?)));
+    let entries = entries.collect::<Vec<_>>().join(" ");
+    if !entries.is_empty() {
+        tracing::info!("{asset} keeps {entries}, which the request omits; \"none\" removes a setting");
+    }
+}
+
 /// Checks the settings that a client requests. The stream reports those that are invalid in themselves. A dead-letter
 /// subject that the consumer has `before` needs no permission.
 pub(crate) fn check_requested(
@@ -61,10 +85,12 @@ pub(crate) fn check_requested(
     }
 }
 
-/// Checks that a consumer's own settings have those that they depend on. `config` includes the policies.
-pub(crate) fn check_complete(config: &ConsumerConfig) -> Result<(), ApiError> {
+/// Checks that the settings that a request changes have those that they depend on. `config` includes the policies.
+pub(crate) fn check_complete(stored: Option<&Metadata>, config: &ConsumerConfig) -> Result<(), ApiError> {
+    let mut changed = config.metadata.clone();
+    changed.retain(|key, _| is_changed(stored, &config.metadata, key));
     let (own, all) = (
-        ConsumerSettings::parse(&config.metadata).unwrap_or_default(),
+        ConsumerSettings::stored(&changed),
         ConsumerSettings::effective(config),
     );
     let problem = if own.check(config).is_err() {
@@ -176,8 +202,9 @@ pub(crate) fn check_restored(
     let policy_key = DEAD_LETTER.replacen(PREFIX, POLICY_PREFIX, 1);
     let by_policy = config.metadata.get(&policy_key);
     let unconfirmed = by_policy.filter(|_| by_policy != expected.metadata.get(&policy_key));
-    let mut subjects = config.metadata.get(DEAD_LETTER).into_iter().chain(unconfirmed);
+    let subjects = config.metadata.get(DEAD_LETTER).into_iter().chain(unconfirmed);
     subjects
+        .filter(|subject| !is_off(subject))
         .try_for_each(|subject| rights.check_dead_letter(account, subject))
         .map_err(invalid)
 }

@@ -11,7 +11,7 @@ use natterjack_store::accounted;
 
 use crate::archive::Entry;
 use crate::clock::Now;
-use crate::consumer::config::check;
+use crate::consumer::config::check_replacing;
 use crate::consumer::{CheckContext, DecodedConsumer, clamp_replicas, is_state_in_range};
 use crate::environment::Environment;
 use crate::filestore::{ConsumerMeta, ConsumerState};
@@ -198,9 +198,9 @@ impl ConsumerAdmission {
             durable: !config.durable_name.is_empty() || config.inactive_threshold.0 == 0,
         };
         // The metadata keeps the API level of the server that created the consumer.
-        let metadata = config.metadata.clone();
-        check(config, &context)?;
-        config.metadata = metadata;
+        let stored = config.clone();
+        check_replacing(Some(&stored), config, &context)?;
+        config.metadata = stored.metadata;
         check_name(name).map_err(|problem| match problem {
             NameProblem::TooLong => errors::consumer_name_too_long(NAME_BYTES_MAX),
             NameProblem::Empty | NameProblem::Character => errors::stream_invalid_config(

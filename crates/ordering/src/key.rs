@@ -35,10 +35,16 @@ pub(crate) fn write_key(order: &OrderBy, subject: &[u8], headers: &[u8], key: &m
     true
 }
 
-/// The first value of the header `name`, unless it is empty.
+/// The first value of the header `name`, unless it is empty. The name may have any case, but the exact one goes first.
 fn header<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let mut starts = memchr::memchr_iter(b'\n', block).map(|at| &block[at.saturating_add(1)..]);
-    let rest = starts.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
+    let find = |is_same: fn(&[u8], &[u8]) -> bool| {
+        memchr::memchr_iter(b'\n', block).find_map(|at| {
+            let (field, rest) = block[at.saturating_add(1)..].split_at_checked(name.len())?;
+            rest.strip_prefix(b":")
+                .filter(|_| is_same(field, name.as_bytes()))
+        })
+    };
+    let rest = find(<[u8]>::eq).or_else(|| find(<[u8]>::eq_ignore_ascii_case))?;
     Some(rest[..memchr::memchr(b'\n', rest)?].trim_ascii()).filter(|value| !value.is_empty())
 }
 
@@ -216,7 +222,13 @@ mod tests {
     fn a_header_key_is_the_first_value_and_bounded() {
         let of = |fields: &str| key("header:K", "a", &format!("NATS/1.0\r\n{fields}\r\n"));
         assert_eq!(of("XK: 0\r\nKK: 1\r\nK:  2 \r\nK: 3\r\n").unwrap(), b"2");
-        assert_eq!((of("k: 1\r\n"), of("K: \r\n")), (None, None));
+        assert_eq!((of("L: 1\r\n"), of("K: \r\n")), (None, None));
+        assert_eq!(of("k: 1\r\n").unwrap(), b"1");
+        assert_eq!(
+            of("k: 1\r\nK: 2\r\n").unwrap(),
+            b"2",
+            "stored locks have this key"
+        );
         let long = |last: char| of(&format!("K: {}{last}\r\n", "x".repeat(5000))).unwrap();
         assert!(long('a') != long('b') && long('a').len() < 200);
     }

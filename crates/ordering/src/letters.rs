@@ -74,6 +74,11 @@ impl Letters {
         self.uncommitted.retain(|(_, seq)| is_kept(*seq));
     }
 
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.letters.is_empty()
+    }
+
     pub(crate) fn awaits(&self, barrier: u64) -> bool {
         self.uncommitted
             .back()

@@ -47,8 +47,8 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Adopts new settings.
-    pub fn configure(&mut self, settings: ConsumerSettings, held: Option<&Held>) {
+    /// Adopts new settings, under which the messages `letters` are to be copied.
+    pub fn configure(&mut self, settings: ConsumerSettings, letters: &BTreeSet<u64>) {
         if settings.order_by != self.settings.order_by {
             self.drop_lanes();
         }
@@ -58,9 +58,8 @@ impl Tracker {
         }
         self.settings = settings;
         self.expiring.clear();
-        self.letters
-            .retain(|seq| held.is_some_and(|held| held.dead().contains_key(&seq)));
-        for seq in held.into_iter().flat_map(|held| held.dead().keys()) {
+        self.letters.retain(|seq| letters.contains(&seq));
+        for seq in letters {
             self.add_letter(*seq);
         }
     }
@@ -85,12 +84,11 @@ impl Tracker {
 
     #[must_use]
     pub fn copies_expired(&self) -> bool {
-        self.settings.dead_letter_expired == Some(true) && self.settings.dead_letter.is_some()
+        self.settings.dead_letter_expired != Some(false) && self.settings.dead_letter.is_some()
     }
 
-    /// Adopts the `expired` messages that are to become dead letters, beside the `held` ones that are.
-    pub fn set_expiring(&mut self, expired: BTreeSet<u64>, held: Option<&Held>) {
-        let is_dead = |seq| held.is_some_and(|held| held.dead().contains_key(&seq));
+    /// Adopts the `expired` messages that are to become dead letters, beside those that are for another reason.
+    pub fn set_expiring(&mut self, expired: BTreeSet<u64>, is_dead: impl Fn(u64) -> bool) {
         self.letters.retain(|seq| expired.contains(&seq) || is_dead(seq));
         self.expiring = expired;
     }

@@ -177,7 +177,10 @@ async fn create(session: &Session, stream: &str, config: &Value) -> anyhow::Resu
         return Ok(outln!(session, "\nThe configuration is valid")?);
     }
     if let Some(file) = args.non_empty("output") {
-        return Ok(std::fs::write(file, serde_json::to_vec_pretty(config)?)?);
+        return Ok(natterjack_files::private::write(
+            file,
+            serde_json::to_vec_pretty(config)?,
+        )?);
     }
     print(
         session,
@@ -214,6 +217,8 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         None => old.clone(),
     };
     config::apply(&mut new, args)?;
+    settings::turn_off_removed(&mut new, &old);
+    let mut new = natterjack_changes::with_kept_settings(&old, &new);
     for key in ["name", "durable_name"] {
         if !old[key].is_null() {
             new[key] = old[key].clone();

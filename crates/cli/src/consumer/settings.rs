@@ -3,7 +3,7 @@
 use anyhow::{anyhow, bail};
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{
-    ConsumerSettings, ConsumerStatus, DEAD_LETTER, MAX_DELAYED, ORDER_BY, PREFIX,
+    ConsumerSettings, ConsumerStatus, DEAD_LETTER, MAX_DELAYED, ORDER_BY, POLICY_PREFIX, PREFIX,
 };
 use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_DISCONNECT};
 use serde_json::{Map, Value};
@@ -86,6 +86,16 @@ pub(super) fn apply(config: &mut Value, mut before: Map<String, Value>, args: &A
     Ok(())
 }
 
+/// Turns off the settings of `old` that the user has removed from `new`, since the server would keep them.
+pub(super) fn turn_off_removed(new: &mut Value, old: &Value) {
+    // Without this key expired messages are protected, so its absence must not turn that off.
+    for key in own(old).keys().filter(|key| *key != DEAD_LETTER_EXPIRED) {
+        if matches!(new["metadata"], Value::Null | Value::Object(_)) && new["metadata"][key].is_null() {
+            new["metadata"][key] = OFF.into();
+        }
+    }
+}
+
 /// `config` with each setting as a field of its own, for a list of differences.
 pub(super) fn as_fields(config: &Value) -> Value {
     let mut config = config.clone();
@@ -165,10 +175,13 @@ pub(super) fn rows(sheet: &mut Sheet, config: &ConsumerConfig) {
     let effective = ConsumerSettings::effective(config);
     for (_, key, label) in SETTINGS {
         let in_force = effective.entries().find(|(other, _)| *other == key);
+        let has_policy = config
+            .metadata
+            .contains_key(&key.replacen(PREFIX, POLICY_PREFIX, 1));
         match (in_force, config.metadata.get(key)) {
             (Some((_, value)), Some(_)) => sheet.row(label, value),
             (Some((_, value)), None) => sheet.row(label, format!("{value} (from a policy)")),
-            (None, Some(value)) if value.is_empty() || value == OFF => sheet.row(label, OFF),
+            (None, Some(value)) if value.is_empty() || value == OFF => sheet.row_if(has_policy, label, OFF),
             (None, Some(value)) => sheet.row(label, format!("{value} (invalid, ignored)")),
             (None, None) => {}
         }

@@ -65,6 +65,10 @@ fn settings_are_set_kept_and_removed() {
         &["+ order_by: \"subject\"", "- dead_letter: \"dead\"", "team: a"],
     );
     assert!(!edited.contains("Dead Letter Subject"), "{edited}");
+    assert_eq!(
+        json(&server, "con info S C --json")["config"]["metadata"]["natterjack.dead_letter"],
+        "none"
+    );
     let copied = ok(&server, "con copy S C P --target third --no-max-delayed");
     assert_has(&copied, &["Max Delayed: 7 (from a policy)"]);
     assert_has(

@@ -4,7 +4,7 @@
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, ORDER_BY, dead_letter as names};
-use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT};
+use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_DISCONNECT};
 use natterjack_proto::Headers;
 
 pub use natterjack_jsapi::extensions::dead_letter::original_headers;
@@ -16,8 +16,8 @@ mod sealed {
     impl Sealed for super::ConsumerConfig {}
 }
 
-/// Sets and reads the settings of a [`ConsumerConfig`]. Each needs explicit acks, and `None` removes it. The server
-/// validates them when the consumer is created or updated.
+/// Sets and reads the settings of a [`ConsumerConfig`]. Each needs explicit acks, and `None` turns it off, also if a
+/// policy sets it. An update keeps those that the configuration does not mention. The server validates them.
 pub trait ConsumerConfigExt: sealed::Sealed + Sized {
     /// Delivers the messages of a key one at a time, in stream order.
     #[must_use]
@@ -39,7 +39,7 @@ pub trait ConsumerConfigExt: sealed::Sealed + Sized {
     #[must_use]
     fn on_disconnect(self, choice: Option<OnDisconnect>) -> Self;
 
-    /// Whether messages that expire unprocessed become dead letters.
+    /// Whether messages that expire unprocessed become dead letters. They do unless this is called with `None` or `false`.
     #[must_use]
     fn dead_letter_expired(self, is_on: Option<bool>) -> Self;
 
@@ -49,10 +49,8 @@ pub trait ConsumerConfigExt: sealed::Sealed + Sized {
 }
 
 fn with_metadata(mut config: ConsumerConfig, key: &str, value: Option<impl ToString>) -> ConsumerConfig {
-    match value {
-        Some(value) => config.metadata.insert(key.to_owned(), value.to_string()),
-        None => config.metadata.remove(key),
-    };
+    let value = value.map_or_else(|| OFF.to_owned(), |value| value.to_string());
+    config.metadata.insert(key.to_owned(), value);
     config
 }
 

@@ -63,11 +63,14 @@ const time = quantity(TIMES, "0", "30s, 15m, 12h, 7d");
 /** For numbers whose absence means a default. */
 const amount = quantity([["", 1n]], "0", "3");
 
-/** A setting in a consumer's metadata. @type {typeof text} */
+/** A setting in a consumer's metadata. The server keeps one that is omitted, so clearing it sends `none`. @type {typeof text} */
 const setting = (name, label, more) => ({
   label,
   read: (config) => String(valueOf(config, "metadata")?.[`natterjack.${name}`] ?? valueOf(config, "metadata")?.[`_nats.policy.${name}`] ?? ""),
-  write: (config, value) => put(config, "metadata", { ...valueOf(config, "metadata"), [`natterjack.${name}`]: value || undefined }),
+  write(config, value) {
+    const [metadata, key] = [valueOf(config, "metadata"), `natterjack.${name}`];
+    put(config, "metadata", { ...metadata, [key]: value || (metadata?.[key] ? "none" : undefined) });
+  },
   ...more,
 });
 

@@ -20,7 +20,7 @@ use natterjack_jetstream::{Admitted, Command, Form, Outcome, StreamGroup, check_
 use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest};
 use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::extensions::publish_limits::with_dead_letter;
-use natterjack_jsapi::extensions::{DEAD_LETTER, POLICY_PREFIX};
+use natterjack_jsapi::extensions::{DEAD_LETTER, OWNER, POLICY_PREFIX};
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 use natterjack_net::spawn::run_blocking;
 use natterjack_subject::names::random_name;
@@ -28,7 +28,9 @@ use natterjack_subject::names::random_name;
 use super::cluster::forwarding::Forward;
 use super::stream_request::{ApiEvent, StreamApiRequest};
 use super::{ApiTask, Request};
-use crate::consumer_settings::{check_complete, check_loops, check_requested, check_target, check_versions};
+use crate::consumer_settings::{
+    check_complete, check_loops, check_notation, check_requested, check_target, check_versions, log_kept,
+};
 use crate::stream::outbox::Outbox;
 use crate::stream::task::consumer_creation::{Creation, propose_consumer, start_reader};
 use crate::stream::task::reads::{Consistency, Read};
@@ -161,6 +163,15 @@ fn name_in(config: &ConsumerConfig) -> &str {
     }
 }
 
+/// Logs that the consumer `name` keeps the settings `kept`.
+fn log_omitted(cx: &mut StreamContext, name: &str, kept: &[&str]) {
+    let (consumers, stream) = (cx.group.consumers(), &cx.stream);
+    if let Some(old) = consumers.lookup(name).and_then(|id| consumers.config(id)) {
+        let consumer = format_args!("Consumer '{} > {} > {name}'", stream.account, stream.name);
+        log_kept(consumer, kept, &old.metadata);
+    }
+}
+
 impl ParsedCreation {
     /// Whether the request can run concurrently with those for the consumers named in `in_flight`.
     pub(crate) fn is_independent(&self, group: &StreamGroup, in_flight: &[String]) -> bool {
@@ -217,6 +228,10 @@ impl ConsumerCreation {
     fn validate(&mut self, task: &mut StreamTask, mut params: CreateRequest) -> Result<Admitted, ApiError> {
         self.api.request.check_deadline(&self.api.account)?;
         let cx = &mut task.cx;
+        let requested = name_in(&params.config).to_owned();
+        let mut kept = cx.group.keep_consumer_settings(&requested, &mut params.config);
+        // Such users never send the owner.
+        kept.retain(|key| *key != OWNER || self.api.request.rights.caller.is_none());
         self.api.request.rights.check(|caller| {
             let (stream, config) = (cx.stream.config(), &mut params.config);
             let consumers = &*cx.group.consumers();
@@ -245,6 +260,9 @@ impl ConsumerCreation {
         let mut admitted = cx
             .group
             .admit_consumer(params, &limits, name, time::now(), &cx.outbox);
+        if admitted.is_ok() {
+            log_omitted(cx, &requested, &kept);
+        }
         if !applies_policies {
             task.policies.retry();
         }
@@ -276,6 +294,9 @@ impl ConsumerCreation {
             .lookup(&name)
             .and_then(|id| cx.group.consumers().config(id));
         let before = recorded.and_then(|old| ConsumerSettings::effective(old).dead_letter);
+        let stored = recorded.map(|old| old.metadata.clone());
+        check_notation(&cx.outbox.host, stored.as_ref(), &config.metadata)
+            .map_err(errors::consumer_invalid_policy)?;
         check_requested(
             &self.api.account,
             &self.api.request.rights,
@@ -290,25 +311,16 @@ impl ConsumerCreation {
                 "Dead letters of consumer '{account} > {stream} > {name}': {doubt}"
             ));
         }
-        let recorded = cx
-            .group
-            .consumers()
-            .lookup(&name)
-            .and_then(|id| cx.group.consumers().config(id));
-        let recorded = recorded
-            .iter()
-            .flat_map(|old| &old.metadata)
-            .filter(|(key, _)| key.starts_with(POLICY_PREFIX));
-        let recorded: Vec<_> = recorded
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
         cx.apply_policies(&name, config);
         let must_wait = check_versions(&cx.outbox.host, config).is_err();
         if must_wait {
             config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
-            config.metadata.extend(recorded);
+            let recorded = stored.clone().into_iter().flatten();
+            config
+                .metadata
+                .extend(recorded.filter(|(key, _)| key.starts_with(POLICY_PREFIX)));
         }
-        check_complete(config)?;
+        check_complete(stored.as_ref(), config)?;
         Ok(!must_wait)
     }
 

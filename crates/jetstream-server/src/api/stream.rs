@@ -1,6 +1,7 @@
 //! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
 
 mod fill;
+pub(super) mod settings;
 pub(super) mod tier;
 
 use std::ops::ControlFlow;
@@ -105,6 +106,7 @@ impl ApiTask {
                 _ => Ok(()),
             };
             check_create_with(name, params, &configs.context(params.pedantic), has_room)
+                .inspect(|_| settings::log_omitted(&self.account, configs.get(name), &params.config))
         })?;
         if let Create::New(config) = &checked {
             self.account.check_resources(config)?;
@@ -134,6 +136,7 @@ impl ApiTask {
             let configs = self.account.configs();
             let context = configs.context(params.pedantic);
             check_update(name, configs.get(name), &params, &context)
+                .inspect(|_| settings::log_omitted(&self.account, configs.get(name), &params.config))
         });
         let config = checked?;
         let is_slow = request.is_large();

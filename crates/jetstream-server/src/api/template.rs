@@ -7,10 +7,9 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::meta::{Change, TemplateOf};
-use natterjack_jetstream::stream::template::{check_template, stream_name, stream_of};
-use natterjack_jetstream::stream::{Create, check_create};
+use natterjack_jetstream::stream::Create;
+use natterjack_jetstream::stream::template::{check_stream, check_template, stream_name, stream_of};
 use natterjack_jsapi::request::{ConsumerList, Template};
-use natterjack_jsapi::stream::StreamRequest;
 use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_net::mailbox::Mailbox;
 
@@ -272,14 +271,9 @@ impl ApiTask {
         }
         let config = stream_of(&definition, subject);
         let name = config.name.clone();
-        let params = StreamRequest {
-            config,
-            pedantic: false,
-        };
-
         let checked = {
             let configs = self.account.configs();
-            check_create(&name, &params, &configs.context(false)).map_err(TemplateError::Rejected)?
+            check_stream(&config, &configs.context(false)).map_err(TemplateError::Rejected)?
         };
         let Create::New(config) = checked else {
             return Ok(());

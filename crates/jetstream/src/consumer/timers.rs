@@ -137,7 +137,7 @@ impl Consumer {
     }
 
     /// Whether the consumer is past its inactive threshold. A waiting request keeps it active as long as its client is
-    /// connected.
+    /// connected, and so do unfinished dead letters.
     fn is_inactive(&mut self, now: Now, fx: &dyn Effects) -> bool {
         let is_over = |consumer: &Self| consumer.inactive_at().is_some_and(|at| at <= now.mono_ns);
         if is_over(self) {
@@ -147,10 +147,11 @@ impl Consumer {
             return false;
         }
         self.drop_pulls_without_interest(now, fx);
-        if !self.waiting.is_empty() {
+        let is_active = !self.waiting.is_empty() || self.has_unfinished_letters();
+        if is_active {
             self.idle_since = Some(now.mono_ns);
         }
-        self.waiting.is_empty()
+        !is_active
     }
 
     /// When the next timer is due.

@@ -2,7 +2,8 @@
 //! `jsConsumerCreateRequest`, consumer.go `addConsumerWithAssignment`).
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerAction, ConsumerConfig, CreateRequest, DeliverPolicy};
-use natterjack_jsapi::extensions::mqtt;
+use natterjack_jsapi::extensions::metadata::Asset;
+use natterjack_jsapi::extensions::{ConsumerSettings, OFF, OWNER, mqtt};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, versioning};
 use natterjack_subject::SubjectIndex;
@@ -10,7 +11,7 @@ use natterjack_subject::SubjectIndex;
 use super::StreamGroup;
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::config::{check, check_update, filters};
+use crate::consumer::config::{check_replacing, check_update, filters};
 use crate::consumer::{CheckContext, Limits, replicas, starts_without_scan};
 use crate::effect::Effects;
 use crate::environment::Environment;
@@ -106,7 +107,42 @@ fn without_version_metadata(config: &ConsumerConfig) -> ConsumerConfig {
     bare
 }
 
+/// Whether a create request for `config` is one for the existing consumer `old`. Turning off a setting that this does not
+/// have is no difference.
+fn is_declared_again(old: &ConsumerConfig, config: &ConsumerConfig) -> bool {
+    let bare = |config| {
+        let mut bare = without_version_metadata(config);
+        let keys = Asset::Consumer.keys();
+        bare.metadata
+            .retain(|key, value| value != OFF || !keys.contains(&key.as_str()));
+        bare
+    };
+    bare(old) == bare(config) && ConsumerSettings::effective(old) == ConsumerSettings::effective(config)
+}
+
 impl StreamGroup {
+    /// Completes the `config` of a request with the `natterjack.*` settings that it omits and its consumer has. Returns
+    /// their keys. Call before [`Self::admit_consumer`].
+    #[doc(hidden)]
+    pub fn keep_consumer_settings(&self, name: &str, config: &mut ConsumerConfig) -> Vec<&'static str> {
+        // The consumers of an incoming stream follow their originals, and those of mirrors and sources get other names.
+        if self.stream.is_incoming || config.direct || config.sourcing {
+            return Vec::new();
+        }
+        let old = self
+            .consumers
+            .lookup(name)
+            .and_then(|id| self.consumers.config(id));
+        let is_disowned = config.metadata.get(OWNER).is_some_and(|owner| owner == OFF)
+            && old.is_none_or(|old| old.metadata.get(OWNER) != config.metadata.get(OWNER));
+        let kept = old.map(|old| Asset::Consumer.keep_omitted(&old.metadata, &mut config.metadata));
+        // A user of that name must not become the owner.
+        if is_disowned {
+            config.metadata.remove(OWNER);
+        }
+        kept.unwrap_or_default()
+    }
+
     /// Validates a request that passed [`check_form`]. `name` generates a name if the request has none; `fx` is queried
     /// for interest.
     ///
@@ -146,7 +182,10 @@ impl StreamGroup {
             pedantic,
             durable,
         };
-        check(&mut config, &context)?;
+        // A consumer of an incoming stream has the metadata that another server has stored.
+        let original = self.stream.is_incoming.then(|| config.clone());
+        let stored = original.as_ref().or_else(|| self.consumers.config(existing?));
+        check_replacing(stored, &mut config, &context)?;
         let check_names_match = || {
             let error = errors::CONSUMER_CREATE_DURABLE_AND_NAME_MISMATCH;
             if names_differ { Err(error) } else { Ok(()) }
@@ -226,8 +265,11 @@ impl StreamGroup {
         };
         // On a standalone nats-server, a create request never matches an existing ephemeral consumer.
         let fresh = action == ConsumerAction::Create && old.durable_name.is_empty() && self.replica.is_none();
-        let same_metadata = action == ConsumerAction::Create || old.metadata == config.metadata;
-        if without_version_metadata(old) == without_version_metadata(&config) && !fresh && same_metadata {
+        let is_same = match action {
+            ConsumerAction::Create => !fresh && is_declared_again(old, &config),
+            _ => *old == config,
+        };
+        if is_same {
             return Ok(Admitted::Existing(id));
         }
         if action == ConsumerAction::Create {

@@ -181,6 +181,8 @@ pub struct StreamGroup {
     changes_due: Option<u64>,
     /// While expired messages wait for their dead letters: when they are checked next, monotonic, and their number.
     kept_expired: Option<(u64, usize)>,
+    /// When the expired messages behind those may be checked next, monotonic.
+    expiry_sweep_at: u64,
     /// Reason why the log refused messages, while later ones are still in flight.
     refusal: Option<String>,
     applied: LogIndex,
@@ -255,6 +257,7 @@ impl StreamGroup {
             deferred_release: None,
             changes_due: None,
             kept_expired: None,
+            expiry_sweep_at: 0,
             refusal: None,
             applied: LogIndex(0),
             last_awaited: Seq::ZERO,

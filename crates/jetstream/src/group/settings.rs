@@ -8,6 +8,11 @@ use natterjack_store::Due;
 
 /// Interval at which expired messages are checked while they wait for their dead letters, nanoseconds.
 const KEPT_POLL_NS: u64 = 250_000_000;
+/// Expired messages that a sweep reads, and that it removes.
+const SWEEP_READS_MAX: usize = 500_000;
+const SWEEP_REMOVALS_MAX: usize = 100_000;
+/// Pause after a sweep for each message that it has read, nanoseconds.
+const SWEEP_PAUSE_NS: u64 = 20_000;
 
 impl StreamGroup {
     /// Sets whether another server of the cluster may run a version below protocol level 6. The consumers then do not log
@@ -33,7 +38,7 @@ impl StreamGroup {
         self.confirm_when_committed(id, Some(reply), fx);
     }
 
-    /// Returns up to `max` expired messages that may be removed, and starts the dead letters of the others.
+    /// Returns those of the oldest `max` or so expired messages that may be removed, and starts the dead letters of the others.
     pub(super) fn take_expired(&mut self, now: Now, max: usize) -> Vec<Due> {
         let (due_at, kept_before) = self.kept_expired.unwrap_or_default();
         if due_at > now.mono_ns {
@@ -51,6 +56,21 @@ impl StreamGroup {
         self.kept_expired = is_waiting.then(|| (now.mono_ns.saturating_add(KEPT_POLL_NS), kept.len()));
         due.retain(|due| !kept.contains(&due.seq.0));
         due.truncate(max);
+        if due.is_empty() && kept.len() >= max && self.expiry_sweep_at <= now.mono_ns && !self.is_following()
+        {
+            return self.sweep_expired(now);
+        }
+        due
+    }
+
+    /// Returns the expired messages that may be removed, but lie behind many that wait for their dead letters.
+    fn sweep_expired(&mut self, now: Now) -> Vec<Due> {
+        let mut due = self.stream.expired(now.wall_ns, SWEEP_READS_MAX);
+        let pause_ns = SWEEP_PAUSE_NS.saturating_mul(due.len() as u64);
+        self.expiry_sweep_at = now.mono_ns.saturating_add(pause_ns);
+        let kept = self.consumers.kept_among(&due, self.stream.store.as_ref());
+        due.retain(|due| !kept.contains(&due.seq.0));
+        due.truncate(SWEEP_REMOVALS_MAX);
         due
     }
 
@@ -66,12 +86,8 @@ impl StreamGroup {
     pub(super) fn run_trackers(&mut self, now: Now, fx: &mut dyn Effects) -> bool {
         let queued = std::mem::take(&mut self.consumers.due_trackers);
         for id in queued.iter().copied() {
-            let (config, store, mut released) = (&self.stream.config, self.stream.store.as_ref(), Vec::new());
-            self.consumers
-                .send_dead_letters(id, now, config, store, fx, &mut released);
-            released
-                .into_iter()
-                .for_each(|seq| self.release_messages(seq, seq));
+            let (config, store) = (&self.stream.config, self.stream.store.as_ref());
+            self.consumers.send_dead_letters(id, now, config, store, fx);
             if let Some(barrier) = self.consumers.take_barrier(id, now) {
                 self.confirm_when_committed(id, Some(&barrier), fx);
             }

@@ -4,7 +4,7 @@ use natterjack_jsapi::request::Template;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, errors};
 
-use super::config::{Context, check};
+use super::config::{Context, Create, check, check_creation};
 
 /// Placeholder for the stream name while a template is checked.
 const PLACEHOLDER_NAME: &str = "_";
@@ -67,6 +67,15 @@ pub fn stream_of(template: &Template, subject: &str) -> StreamConfig {
         subjects: vec![subject.to_owned()],
         ..template.config.clone().unwrap_or_default()
     }
+}
+
+/// Checks the result of [`stream_of`]. Its metadata is that of a stored template, and is not checked again.
+///
+/// # Errors
+/// Those of a create request.
+#[doc(hidden)]
+pub fn check_stream(config: &StreamConfig, context: &Context<'_>) -> Result<Create, ApiError> {
+    check_creation(&config.name, config, Some(&config.metadata), context, |_| Ok(()))
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub mod dead_letter;
 #[doc(hidden)]
 pub mod incoming;
 #[doc(hidden)]
+pub mod metadata;
+#[doc(hidden)]
 pub mod mqtt;
 #[doc(hidden)]
 pub mod publish_limits;
@@ -32,6 +34,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use natterjack_subject::is_valid_literal;
+use natterjack_text::units;
 
 use crate::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
 use crate::subjects::is_reserved_destination;
@@ -57,7 +60,7 @@ pub const DEAD_LETTER_EXPIRED: &str = "natterjack.dead_letter_expired";
 /// Metadata key in which the server records the user that owns a consumer. It is no setting.
 #[doc(hidden)]
 pub const OWNER: &str = "natterjack.owner";
-/// The value that turns a setting off, also if a policy sets it. An empty value does the same.
+/// The value that turns a setting off, also if a policy sets it. An update keeps the settings that it omits.
 pub const OFF: &str = "none";
 
 /// Largest value of [`MAX_DELAYED`].
@@ -70,6 +73,27 @@ pub const TOKEN_MAX: u8 = 64;
 const TEXT_BYTES_MAX: usize = 1024;
 /// Subjects on which servers talk to each other.
 const INTERNAL_PREFIXES: [&str; 7] = ["$JS.", "$JSC.", "$SYS.", "$NRG.", "$MQTT.", "$GR.", "$LDS."];
+
+/// What people and programs write for a switch or a missing value. As a dead-letter subject, each is a mistake.
+const SWITCH_WORDS: [&str; 17] = [
+    "none",
+    "null",
+    "nil",
+    "<nil>",
+    "undefined",
+    "default",
+    "off",
+    "on",
+    "false",
+    "true",
+    "no",
+    "yes",
+    "disabled",
+    "enabled",
+    "0",
+    "1",
+    "-",
+];
 
 /// Whether `name` matches the `pattern` of a policy, in which `*` stands for any text.
 #[doc(hidden)]
@@ -112,7 +136,7 @@ pub enum OrderBy {
     Subject,
     /// The subject's tokens at these positions, counted from 1. A subject that lacks one of them is its own key.
     Tokens(Vec<u8>),
-    /// The first value of the header with this case-sensitive name. A message without it is not ordered.
+    /// The first value of the header with this name, in any case. A message without it is not ordered.
     Header(String),
 }
 
@@ -219,7 +243,7 @@ pub struct ConsumerSettings {
     pub on_dead_letter: Option<OnDeadLetter>,
     /// Whether the deliveries of a closed connection wait for their ack wait.
     pub on_disconnect: Option<OnDisconnect>,
-    /// Whether messages that expire unprocessed become dead letters. Needs `dead_letter`.
+    /// Whether messages that expire unprocessed become dead letters, which is the default. Needs `dead_letter`.
     pub dead_letter_expired: Option<bool>,
 }
 
@@ -227,20 +251,21 @@ impl ConsumerSettings {
     /// Reads the settings that a client has put into `metadata`.
     ///
     /// # Errors
-    /// The first `natterjack.*` key that is unknown or has a bad value.
+    /// The first key that looks like a `natterjack.*` one but is unknown, or has a bad value.
     pub fn parse(metadata: &BTreeMap<String, String>) -> Result<Self, SettingError> {
+        metadata::Asset::Consumer.check(None, metadata)?;
+        Ok(Self::stored(metadata))
+    }
+
+    /// A consumer's own settings, without the invalid ones that another server may have stored.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored(metadata: &BTreeMap<String, String>) -> Self {
         let mut settings = Self::default();
-        let is_setting = |key: &str| {
-            key.get(..PREFIX.len())
-                .is_some_and(|head| head.eq_ignore_ascii_case(PREFIX))
-        };
-        for (key, value) in metadata
-            .iter()
-            .filter(|(key, _)| is_setting(key) && *key != OWNER)
-        {
-            settings.set(key, value)?;
+        for (key, value) in metadata.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
+            let _invalid = settings.set_stored(key, value);
         }
-        Ok(settings)
+        settings
     }
 
     /// The settings in force for a stored consumer: its own, and otherwise those of the server's policies. Ignores
@@ -251,9 +276,13 @@ impl ConsumerSettings {
         for prefix in [POLICY_PREFIX, PREFIX] {
             for (key, value) in &config.metadata {
                 if let Some(name) = key.strip_prefix(prefix) {
-                    let _invalid = settings.set(&format!("{PREFIX}{name}"), value);
+                    let _invalid = settings.set_stored(&format!("{PREFIX}{name}"), value);
                 }
             }
+        }
+        let expired = config.metadata.get(DEAD_LETTER_EXPIRED);
+        if settings.dead_letter.is_some() && expired.is_some_and(|value| metadata::is_off(value)) {
+            settings.dead_letter_expired = Some(false);
         }
         if settings.check(config).is_err() {
             settings.order_by = None;
@@ -269,6 +298,15 @@ impl ConsumerSettings {
     /// # Errors
     /// The key is unknown, or the value is bad.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        let is_switch = SWITCH_WORDS.iter().any(|word| word.eq_ignore_ascii_case(value));
+        if key == DEAD_LETTER && is_switch && value != OFF {
+            let problem = format!("{value:?} is not taken for a subject; \"{OFF}\" removes the setting");
+            return Err(SettingError::new(key, problem));
+        }
+        self.set_stored(key, value)
+    }
+
+    fn set_stored(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let invalid = |problem: &str| SettingError::new(key, format!("{value:?} {problem}"));
         let value_if_on = Some(value).filter(|value| !value.is_empty() && *value != OFF);
         match key {
@@ -300,7 +338,8 @@ impl ConsumerSettings {
                 self.dead_letter = Some(value.to_owned());
             }
             MAX_DELAYED => {
-                let count = value.parse().ok().filter(|n| (1..=MAX_DELAYED_LIMIT).contains(n));
+                let count = units::integer(value).ok().and_then(|n| u32::try_from(n).ok());
+                let count = count.filter(|n| (1..=MAX_DELAYED_LIMIT).contains(n));
                 let problem = || invalid(&format!("is not a number from 1 to {MAX_DELAYED_LIMIT}"));
                 self.max_delayed = Some(count.ok_or_else(problem)?);
             }
@@ -371,9 +410,17 @@ impl ConsumerSettings {
         if text.is_empty() { OFF.to_owned() } else { text }
     }
 
-    /// Replaces the `natterjack.*` keys of `metadata` with these settings.
+    /// Replaces the settings in `metadata` with these. One that it has and these lack becomes [`OFF`], so that an update
+    /// removes it.
     pub fn write_to(&self, metadata: &mut BTreeMap<String, String>) {
-        metadata.retain(|key, _| !key.starts_with(PREFIX) || key == OWNER);
+        let keys = metadata::Asset::Consumer.keys();
+        metadata.retain(|key, _| !key.starts_with(PREFIX) || keys.contains(&key.as_str()));
+        for (_, value) in metadata
+            .iter_mut()
+            .filter(|(key, _)| key.starts_with(PREFIX) && *key != OWNER)
+        {
+            OFF.clone_into(value);
+        }
         metadata.extend(self.entries().map(|(key, value)| (key.to_owned(), value)));
     }
 }
@@ -438,7 +485,7 @@ mod tests {
         ];
         let cases = (order.iter().map(|value| (ORDER_BY, *value)))
             .chain(subjects.map(|value| (DEAD_LETTER, value)))
-            .chain(["0", "-1", "100001", "true"].map(|value| (MAX_DELAYED, value)))
+            .chain(["0", "-1", "100001", "true", "1.000"].map(|value| (MAX_DELAYED, value)))
             .chain([
                 ("natterjack.orderby", "subject"),
                 (ON_DEAD_LETTER, "stop"),

@@ -18,7 +18,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{OFF, SettingError};
+use natterjack_text::units::{self, UnitError};
+
+use super::SettingError;
+use super::metadata::is_off;
 use crate::json::go_struct;
 use crate::stream::{Retention, Storage, StreamConfig};
 use crate::{GoTime, Nanos};
@@ -62,40 +65,25 @@ pub struct TierSettings {
     pub local_bytes: Option<u64>,
 }
 
-fn is_off(value: &str) -> bool {
-    matches!(value.trim(), OFF | "")
+/// Parses the `text` of the limit `key`, which must be positive.
+fn positive(key: &str, text: &str, parse: fn(&str) -> Result<i64, UnitError>) -> Result<u64, SettingError> {
+    let invalid = |problem: &dyn std::fmt::Display| SettingError::new(key, format!("{text:?} is {problem}"));
+    let number = parse(text).map_err(|error| invalid(&error))?;
+    let number = u64::try_from(number).ok().filter(|number| *number > 0);
+    number.ok_or_else(|| invalid(&"not positive"))
 }
 
-/// Parses a size. As in the server's configuration, `K` is 1000, and `KB` and `KiB` are 1024.
-fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let unit = unit.trim().to_ascii_lowercase();
-    let factor = match unit.as_bytes() {
-        [] | b"b" => 1,
-        [prefix, suffix @ ..] => {
-            let power = (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix)?.0;
-            match suffix {
-                [] => 1000_u128.pow(power),
-                b"b" | b"i" | b"ib" => 1024_u128.pow(power),
-                _ => return None,
-            }
+/// Rewrites a limit so that each point can only begin a fraction. Fractions of a byte are dropped.
+fn with_decimal_points(text: &str) -> String {
+    let mut parts = text.split('.');
+    let whole = parts.next().unwrap_or_default().to_owned();
+    parts.fold(whole, |before, part| {
+        let (digits, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
+        match rest.trim() {
+            "" | "b" | "B" => before,
+            _ => format!("{before}.{digits}0{rest}"),
         }
-    };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let scaled: u128 = format!("{whole}{fraction}").parse().ok()?;
-    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let bytes = i64::try_from(scaled.checked_mul(factor)? / divisor).ok()?;
-    u64::try_from(bytes).ok()
-}
-
-/// Parses a duration as Go does, or a whole number of days.
-fn parse_age(text: &str) -> Option<Duration> {
-    let nanos = match text.strip_suffix('d') {
-        Some(days) => days.parse::<i64>().ok()?.checked_mul(24 * 3600 * 1_000_000_000)?,
-        None => Nanos::parse(text).ok()?.0,
-    };
-    u64::try_from(nanos).ok().map(Duration::from_nanos)
+    })
 }
 
 impl TierSettings {
@@ -119,22 +107,28 @@ impl TierSettings {
     /// The key is unknown, or the value is invalid.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let text = (!is_off(value)).then(|| value.trim());
-        let invalid = |expected| SettingError::new(key, format!("{value:?} is not {expected}"));
+        let limit = |parse: fn(&str) -> Result<i64, UnitError>| {
+            text.map(|text| positive(key, text, parse)).transpose()
+        };
         match key {
             TIER => self.tier = text.map(str::to_owned),
-            LOCAL_AGE => {
-                let age = |text| parse_age(text).filter(|age| !age.is_zero());
-                let parse = |text| age(text).ok_or_else(|| invalid("a positive duration, such as 24h"));
-                self.local_age = text.map(parse).transpose()?;
-            }
-            LOCAL_BYTES => {
-                let bytes = |text| parse_bytes(text).filter(|bytes| *bytes > 0);
-                let parse = |text| bytes(text).ok_or_else(|| invalid("a positive size, such as 10GB"));
-                self.local_bytes = text.map(parse).transpose()?;
-            }
+            LOCAL_AGE => self.local_age = limit(units::duration)?.map(Duration::from_nanos),
+            LOCAL_BYTES => self.local_bytes = limit(units::size)?,
             _ => return Err(SettingError::new(key, "unknown setting")),
         }
         Ok(())
+    }
+
+    /// Applies the settings in a stream's stored `metadata`. Earlier versions have accepted other values: an ambiguous
+    /// limit keeps the meaning that it had, and an invalid one is ignored.
+    #[doc(hidden)]
+    pub fn apply_stored(&mut self, metadata: &BTreeMap<String, String>) {
+        for (key, value) in KEYS.iter().filter_map(|key| metadata.get_key_value(*key)) {
+            let rewritten = with_decimal_points(value);
+            if self.set(key, value).is_err() && !is_off(&rewritten) {
+                let _invalid = self.set(key, &rewritten);
+            }
+        }
     }
 
     /// The settings that are set, as metadata keys and values.
@@ -187,10 +181,7 @@ impl TierSettings {
         if settings.tier.is_none() && !config.metadata.contains_key(TIER) {
             settings = current.clone();
         }
-        for (key, value) in KEYS.iter().filter_map(|key| config.metadata.get_key_value(*key)) {
-            // Earlier versions have stored any value.
-            let _invalid = settings.set(key, value);
-        }
+        settings.apply_stored(&config.metadata);
         if settings.tier.is_none() || config.storage == Storage::Memory {
             return Self::default();
         }
@@ -342,20 +333,49 @@ go_struct! {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::extensions::OFF;
+
+    #[test]
+    fn a_stored_limit_that_is_now_ambiguous_keeps_its_meaning() {
+        for (size, bytes) in [("100.000", Some(100)), ("1.500GB", Some(3 << 29)), (".5", None)] {
+            let stored = [(TIER, "a.b"), (LOCAL_BYTES, size), (LOCAL_AGE, "1.500h")];
+            let mut settings = TierSettings::default();
+            settings.apply_stored(&stored.map(|(key, value)| (key.into(), value.into())).into());
+            assert_eq!(
+                (settings.tier.as_deref(), settings.local_bytes),
+                (Some("a.b"), bytes)
+            );
+            assert_eq!(settings.local_age, Some(Duration::from_mins(90)));
+        }
+    }
 
     #[test]
     fn values_are_read_as_people_write_them() {
+        let mut settings = TierSettings::default();
         for (text, bytes) in [
             ("1048576", 1 << 20),
             ("10GB", 10 << 30),
             ("1.5 MiB", 3 << 19),
-            ("2k", 2000),
+            ("10G", 10 << 30),
         ] {
-            assert_eq!(parse_bytes(text), Some(bytes), "{text}");
+            settings.set(LOCAL_BYTES, text).unwrap();
+            assert_eq!(settings.local_bytes, Some(bytes), "{text}");
         }
-        assert_eq!(parse_age("7d"), parse_age("168h"));
-        let mut settings = TierSettings::default();
-        for text in ["0", "-1", "MB", "1.2.3", "1e9", "99999999PB", "5 bananas", "é"] {
+        for (text, hours) in [("7D", 168), ("1w", 168), ("1.5d", 36), ("1d12h", 36)] {
+            settings.set(LOCAL_AGE, text).unwrap();
+            assert_eq!(settings.local_age, Some(Duration::from_hours(hours)), "{text}");
+        }
+        for text in [
+            "100.000",
+            "0",
+            "-1",
+            "MB",
+            "1.2.3",
+            "1e9",
+            "99999999PB",
+            "5 bananas",
+            "é",
+        ] {
             for key in [LOCAL_BYTES, LOCAL_AGE] {
                 assert_eq!(settings.set(key, text).unwrap_err().key, key, "{text}");
             }

@@ -33,7 +33,12 @@ impl Lanes {
     /// Whether `name` was made under the current `order_by`.
     #[must_use]
     pub fn is_own(&self, name: &[u8]) -> bool {
-        self.prefix().is_some_and(|prefix| name.starts_with(&prefix))
+        // The case of a header's name makes no other order.
+        let is_prefix = |prefix: Vec<u8>| {
+            name.get(..prefix.len())
+                .is_some_and(|own| own.eq_ignore_ascii_case(&prefix))
+        };
+        self.prefix().is_some_and(is_prefix)
     }
 
     /// The key in `name`.
@@ -50,14 +55,14 @@ impl Lanes {
 
     /// Adds a lock to the key called `name`, or with a `count` of -1 removes one.
     pub fn add_lock(&mut self, lock: Lock, name: &[u8], count: i8) {
-        let Some(prefix) = self.prefix().filter(|_| !name.is_empty()) else {
+        if self.order.is_none() || name.is_empty() {
             return;
-        };
-        let Some(key) = name.strip_prefix(&prefix[..]) else {
+        }
+        if !self.is_own(name) {
             self.strays = self.strays.saturating_add_signed(count.into());
             return;
-        };
-        (self.key, self.free_key) = (key.to_vec(), None);
+        }
+        (self.key, self.free_key) = (Self::key_in(name).to_vec(), None);
         let hash = self.hash();
         if let Some(at) = self.find(hash).or_else(|| self.add_lane(hash)) {
             self.update(at, |lane, backlog| match lock {

@@ -130,6 +130,48 @@ fn a_reloaded_policy_orders_a_queue_group_and_keeps_its_dead_letters() -> Outcom
 }
 
 #[test]
+fn an_application_keeps_the_settings_of_an_operator() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let server = Server::with_config(ACCOUNTS).await?;
+        let (admin, app) = (connect(&server, "admin").await?, connect(&server, "app").await?);
+        create_stream(&admin, "S", "s.*").await?;
+        create_stream(&admin, "D", "dead.*").await?;
+        let settings = json!({"natterjack.dead_letter": "dead.admin", "natterjack.order_by": "subject",
+            "natterjack.on_dead_letter": "block", "natterjack.dead_letter_expired": "true"});
+        assert_eq!(declare(&admin, "S", settings).await?, "");
+        for call in ["CONSUMER.CREATE.S.c", "CONSUMER.DURABLE.CREATE.S.c"] {
+            let again = api(&app, call, &request("S", &json!({}))).await?;
+            assert_eq!(
+                again["config"]["metadata"]["natterjack.dead_letter"], "dead.admin",
+                "{again}"
+            );
+        }
+        let line = "Consumer 'A > S > c' keeps natterjack.order_by=subject natterjack.dead_letter=dead.admin";
+        eventually("the log line", SOON, || async {
+            Ok(server.log()?.contains(line).then_some(()))
+        })
+        .await?;
+
+        assert_eq!(
+            declare(&admin, "S", json!({"natterjack.dead_letter": "none"})).await?,
+            ""
+        );
+        let explained = api(&admin, "CONSUMER.EXPLAIN.S.c", "").await?;
+        assert!(
+            explained["dead_letters"].is_null() && explained["ordering"].is_object(),
+            "{explained}"
+        );
+        let (asked, archive) = snapshot(&admin).await?;
+        api(&admin, "STREAM.DELETE.S", "").await?;
+        assert_eq!(restore(&app, &asked, &archive).await?["error"], Value::Null);
+        Ok(())
+    })
+}
+
+#[test]
 fn bad_settings_loops_and_forbidden_subjects_are_refused() -> Outcome {
     run(async {
         if is_original().await? {
@@ -165,7 +207,10 @@ fn bad_settings_loops_and_forbidden_subjects_are_refused() -> Outcome {
             declare(&app, "S", json!({"_nats.policy.dead_letter": "dead.admin"})).await?,
             ""
         );
-        assert!(api(&app, "CONSUMER.EXPLAIN.S.c", "").await?["dead_letters"].is_null());
+        assert_eq!(
+            api(&app, "CONSUMER.EXPLAIN.S.c", "").await?["dead_letters"]["subject"],
+            "dead.app"
+        );
         let body = request("S", &dead_letter("dead.app"));
         let imported = connect(&server, "b")
             .await?

@@ -26,8 +26,9 @@ use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::api::list::{STREAMS_MAX, page};
-use crate::api::stream::tier;
+use crate::api::stream::{settings, tier};
 use crate::api::{ApiTask, Request, audit, consumer, encode_error};
+use crate::consumer_settings::check_notation;
 use crate::meta::{StreamChange, requests};
 use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
@@ -342,6 +343,7 @@ impl ApiTask {
             let params: StreamRequest = request.parse("StreamConfigRequest", self.account.is_strict())?;
             let configs = self.account.configs();
             let created = check_create(name, &params, &configs.context(params.pedantic))?;
+            settings::log_omitted(&self.account, configs.get(name), &params.config);
             if let Create::New(config) = &created {
                 configs
                     .environment
@@ -362,6 +364,8 @@ impl ApiTask {
         if incoming::is_incoming(&config) {
             self.account.jetstream.host.require_level(LEVEL_INCOMING)?;
         }
+        check_notation(&self.account.jetstream.host, None, &config.metadata)
+            .map_err(errors::stream_invalid_config)?;
         check_bucket(&self.account, None, &config).await?;
         let members = placement::choose_near(
             &*pending.node,
@@ -392,6 +396,7 @@ impl ApiTask {
             let configs = self.account.configs();
             let context = configs.context(params.pedantic);
             let config = check_update(name, configs.get(name), &params, &context)?;
+            settings::log_omitted(&self.account, configs.get(name), &params.config);
             configs
                 .environment
                 .allowances
@@ -399,6 +404,12 @@ impl ApiTask {
             Ok::<_, ApiError>(config)
         })?;
         let assigned = self.assignment(&pending.node, name)?;
+        check_notation(
+            &self.account.jetstream.host,
+            Some(&assigned.config.metadata),
+            &config.metadata,
+        )
+        .map_err(errors::stream_invalid_config)?;
         check_bucket(&self.account, Some(&assigned.config), &config).await?;
         // Validate first, since a rejected update must not move the stream.
         pending

@@ -5,6 +5,7 @@ mod defaults;
 mod policy;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::metadata::{Asset, is_changed};
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER};
 use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
@@ -62,6 +63,15 @@ fn reject_if(refuse: bool, error: ApiError) -> Result<(), ApiError> {
 /// # Errors
 /// The error that nats-server returns.
 pub fn check(config: &mut ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
+    check_replacing(None, config, context)
+}
+
+/// Like [`check`], and accepts the `natterjack.*` metadata that `old` has stored already.
+pub(crate) fn check_replacing(
+    old: Option<&ConsumerConfig>,
+    config: &mut ConsumerConfig,
+    context: &CheckContext<'_>,
+) -> Result<(), ApiError> {
     // Computed from the request, so that the corrections below do not lower it.
     let level = versioning::consumer_level(config);
     // The error of a standalone server; a clustered server replaces it.
@@ -92,19 +102,32 @@ pub fn check(config: &mut ConsumerConfig, context: &CheckContext<'_>) -> Result<
     check_groups(config)?;
     check_retention(config, context)?;
     check_name_lengths(config)?;
-    check_settings(config, context).map_err(errors::consumer_invalid_policy)?;
+    check_settings(old, config, context).map_err(errors::consumer_invalid_policy)?;
     versioning::set_stored(&mut config.metadata, level);
     Ok(())
 }
 
-/// Checks the `natterjack.*` keys of the metadata.
-fn check_settings(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), String> {
-    let settings = ConsumerSettings::parse(&config.metadata).map_err(|error| error.to_string())?;
-    settings.check(config).map_err(|error| error.to_string())?;
-    match settings.dead_letter {
-        Some(subject) if returns_to_consumer(context.stream, config, &subject) => Err(format!(
-            "{DEAD_LETTER}: {subject:?} forms a loop, since the consumer would get its own dead letters"
-        )),
+/// Checks the `natterjack.*` keys of the metadata, as far as `config` differs from `old`.
+fn check_settings(
+    old: Option<&ConsumerConfig>,
+    config: &ConsumerConfig,
+    context: &CheckContext<'_>,
+) -> Result<(), String> {
+    let stored = old.map(|old| &old.metadata);
+    let checked = Asset::Consumer.check(stored, &config.metadata);
+    checked.map_err(|error| error.to_string())?;
+    let mut changed = config.metadata.clone();
+    changed.retain(|key, _| is_changed(stored, &config.metadata, key));
+    let fits = ConsumerSettings::stored(&changed).check(config);
+    fits.map_err(|error| error.to_string())?;
+    let is_rerouted =
+        changed.contains_key(DEAD_LETTER) || old.is_some_and(|old| filters(old) != filters(config));
+    match ConsumerSettings::stored(&config.metadata).dead_letter {
+        Some(subject) if is_rerouted && returns_to_consumer(context.stream, config, &subject) => {
+            Err(format!(
+                "{DEAD_LETTER}: {subject:?} forms a loop, since the consumer would get its own dead letters"
+            ))
+        }
         _ => Ok(()),
     }
 }

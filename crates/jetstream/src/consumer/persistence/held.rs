@@ -91,6 +91,20 @@ impl State {
             .is_some_and(|held| held.dead().contains_key(&sseq))
     }
 
+    /// Whether `sseq` was given up without a dead letter. Its stream keeps it until it is acknowledged.
+    pub(crate) fn is_given_up(&self, sseq: u64) -> bool {
+        self.redelivered.contains_key(&sseq)
+            && !self.pending.contains(sseq)
+            && !self.extras().copied.contains(&sseq)
+    }
+
+    pub(crate) fn given_up(&self) -> impl Iterator<Item = u64> {
+        self.redelivered
+            .keys()
+            .copied()
+            .filter(|sseq| self.is_given_up(*sseq))
+    }
+
     pub(crate) fn dead_count(&self) -> usize {
         self.held.as_ref().map_or(0, |held| held.dead().len())
     }

@@ -1,5 +1,8 @@
 //! Dead letters. A message is marked, copied once the mark is committed, and acknowledged once the target stream has
 //! acknowledged the copy. Until then it stays pending, without redeliveries.
+//!
+//! A message that was given up while the consumer had no dead-letter subject is no longer pending. It needs no mark, and
+//! is copied as soon as there is a subject.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::extensions::dead_letter::{self, HOPS_MAX, Origin};
@@ -24,11 +27,24 @@ impl Consumer {
         self.tracker.as_ref()?.settings.dead_letter.as_deref()
     }
 
-    /// Makes a pending message a dead letter, after a `term` with this text or else at `max_deliver`. Returns `false` if
-    /// the consumer has no dead-letter subject.
+    /// Whether `sseq` has failed, and its dead letter is not stored yet.
+    pub(super) fn awaits_letter(&self, sseq: u64) -> bool {
+        self.state.is_dead(sseq) || (self.dead_letter_subject().is_some() && self.state.is_given_up(sseq))
+    }
+
+    /// Whether the consumer has dead letters to store, redriven messages to deliver, or keys that wait for a redrive.
+    pub(crate) fn has_unfinished_letters(&self) -> bool {
+        let (Some(tracker), extras) = (&self.tracker, self.state.extras()) else {
+            return false;
+        };
+        !(tracker.letters.is_empty() && extras.redriven.is_empty() && extras.blocks.is_empty())
+    }
+
+    /// Makes a pending message a dead letter, after a `term` with this text or else at `max_deliver`. Returns whether
+    /// the message awaits its dead letter.
     pub(crate) fn mark_dead(&mut self, sseq: u64, term: Option<&[u8]>) -> bool {
         if self.dead_letter_subject().is_none() || !self.state.pending.contains(sseq) {
-            return false;
+            return self.awaits_letter(sseq);
         }
         if !self.state.is_dead(sseq) {
             self.change(Change::DeadLetter { sseq, term });
@@ -64,7 +80,10 @@ impl Consumer {
     ) -> Result<(), String> {
         let seq = self.state.original(sseq);
         let message = loaded.map_err(|_| format!("message {seq} is damaged"))?;
-        self.block_key(seq, &message);
+        // The key of a message that was given up has gone on long ago.
+        if !self.state.is_given_up(sseq) {
+            self.block_key(seq, &message);
+        }
         let subject = self.dead_letter_subject().unwrap_or_default();
         if let Some(obstacle) = fx.dead_letter_obstacle(subject.as_bytes()) {
             return Err(obstacle.to_owned());
@@ -81,7 +100,7 @@ impl Consumer {
             subject: message.subject(),
             stored: GoTime(message.ts_ns()),
             deliveries: self.state.count(sseq),
-            term: if self.state.is_dead(sseq) {
+            term: if self.awaits_letter(sseq) {
                 self.state.term_of(sseq)
             } else {
                 Some(dead_letter::EXPIRED)
@@ -101,8 +120,8 @@ impl Consumer {
 }
 
 impl Consumers {
-    /// Sends the dead letters that are due. If the consumer has lost its dead-letter subject, settles them as if it had
-    /// never had one. Appends the messages that this acknowledges to `released`.
+    /// Sends the dead letters that are due. If the consumer has lost its dead-letter subject, gives them up: they stay in
+    /// the stream, and a later subject gets them.
     pub(crate) fn send_dead_letters(
         &mut self,
         id: u32,
@@ -110,7 +129,6 @@ impl Consumers {
         stream: &StreamConfig,
         store: &dyn MsgStore,
         fx: &mut dyn Effects,
-        released: &mut Vec<u64>,
     ) -> Option<()> {
         let consumer = self.local_mut(id)?;
         for location in std::mem::take(&mut consumer.tracker.as_mut()?.finished) {
@@ -140,10 +158,10 @@ impl Consumers {
                 if let Err(error) = consumer.send_dead_letter(sseq, loaded, stream, fx) {
                     consumer.tracker.as_mut()?.letters.fail(sseq, now.mono_ns, &error);
                 }
-            } else if consumer.state.term_of(sseq).is_some() {
-                consumer.finish_dead_letter(now, Change::Ack { sseq });
-                released.push(sseq);
             } else {
+                let text =
+                    "has no dead-letter subject any more; the messages that waited for it stay in the stream";
+                consumer.log(Level::Warning, text, fx);
                 let count = consumer.state.count(sseq);
                 consumer.finish_dead_letter(now, Change::MaxDeliverReached { sseq, count });
             }
@@ -168,10 +186,10 @@ impl Consumers {
             if *name != *consumer.state.extras().domain && name.len() <= NAME_BYTES_MAX {
                 consumer.change(Change::Domain { name });
             }
-            let is_pending = consumer.state.pending.contains(sseq);
+            let is_delivered = consumer.state.pending.contains(sseq) || consumer.state.is_given_up(sseq);
             consumer.finish_dead_letter(
                 now,
-                if is_pending {
+                if is_delivered {
                     Change::Ack { sseq }
                 } else {
                     Change::Copied { sseq }

@@ -31,7 +31,7 @@ impl Consumer {
             .as_ref()
             .is_some_and(|tracker| tracker.copies_expired());
         let is_needed = |due: &&Due| {
-            self.state.is_dead(due.seq.0)
+            self.awaits_letter(due.seq.0)
                 || (copies
                     && store
                         .meta(due.seq)
@@ -54,9 +54,10 @@ impl Consumer {
                 self.mark_dead(sseq, Some(EXPIRED));
             }
         }
+        let state = &self.state;
         self.tracker
             .get_or_insert_default()
-            .set_expiring(uncopied, self.state.held.as_deref());
+            .set_expiring(uncopied, |sseq| state.is_dead(sseq) || state.is_given_up(sseq));
     }
 
     /// Keeps `next` from the workers if it has expired. Returns whether it has.
@@ -105,24 +106,32 @@ impl Consumers {
 
     /// Starts the dead letters of `expired` messages, and returns the messages that must stay until these are stored.
     pub(crate) fn on_expired(&mut self, expired: &[Due], store: &dyn MsgStore, now: Now) -> BTreeSet<u64> {
-        let mut kept = BTreeSet::new();
+        let (mut kept, has_older_servers) = (BTreeSet::new(), self.has_older_servers);
         for id in self.with_settings.clone() {
             let Some(consumer) = self.get_mut(id) else {
                 continue;
             };
             let uncopied = consumer.uncopied(expired, store);
             kept.extend(&uncopied);
-            if !consumer.is_remote
-                && consumer
-                    .tracker
-                    .as_ref()
-                    .is_some_and(|tracker| tracker.copies_expired())
-            {
+            // Older servers cannot read the record of a copy. They rule out the setting, but not its default.
+            let may_copy = consumer.tracker.as_ref().is_some_and(|tracker| {
+                tracker.copies_expired()
+                    && (!has_older_servers || tracker.settings.dead_letter_expired.is_some())
+            });
+            if may_copy && !consumer.is_remote {
                 consumer.copy_expired(uncopied);
                 self.reschedule(id, now);
             }
         }
         kept
+    }
+
+    /// Like [`Self::on_expired`], but starts no dead letters.
+    pub(crate) fn kept_among(&self, expired: &[Due], store: &dyn MsgStore) -> BTreeSet<u64> {
+        let consumers = self.with_settings.iter().filter_map(|id| self.get(*id));
+        consumers
+            .flat_map(|consumer| consumer.uncopied(expired, store))
+            .collect()
     }
 
     /// Counts the expired message `seq` for the consumers with settings that have not processed it.

@@ -128,7 +128,8 @@ impl Consumer {
         let order = self.tracker.as_ref()?.settings.order_by.clone();
         let mut keys = Lanes::new(order, std::iter::empty());
         let name = self.state.extras().blocks.get(&sseq)?;
-        (!keys.is_own(name) || **name == keys.name_for(message)).then(|| self.unblock(sseq))
+        (!keys.is_own(name) || Lanes::key_in(name) == Lanes::key_in(&keys.name_for(message)))
+            .then(|| self.unblock(sseq))
     }
 
     /// Unblocks the key that the dead letter of `sseq` blocks, if any.

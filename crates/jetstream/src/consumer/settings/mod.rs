@@ -31,7 +31,10 @@ impl Consumer {
             self.state.held.as_deref(),
         );
         if self.tracker.is_some() || held.is_some() || self.state.extras.is_some() || !settings.is_empty() {
-            self.tracker.get_or_insert_default().configure(settings, held);
+            let dead = held.into_iter().flat_map(|held| held.dead().keys().copied());
+            let given_up = settings.dead_letter.iter().flat_map(|_| self.state.given_up());
+            let letters = dead.chain(given_up).collect();
+            self.tracker.get_or_insert_default().configure(settings, &letters);
         }
     }
 
@@ -84,6 +87,9 @@ impl Consumer {
         }
         if let Some(letters) = &mut status.dead_letters {
             letters.domain = String::from_utf8_lossy(&extras.domain).into_owned();
+            letters.waiting = letters
+                .waiting
+                .saturating_add(self.state.given_up().count() as u64);
             letters.redriven = extras.redriven.len() as u64;
         }
         if let Some(workers) = &mut status.workers {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use natterjack_jsapi::extensions::OFF;
-use natterjack_jsapi::extensions::tier::{TIER, TierSettings, offload_obstacle};
+use natterjack_jsapi::extensions::tier::{TIER, offload_obstacle};
 use natterjack_jsapi::stream::{Compression, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, headers, json};
 use natterjack_store::{EntryBody, Message, MsgStore, NewRecord, Seq, flags};
@@ -146,9 +146,7 @@ impl StreamGroup {
         else {
             return Ok(());
         };
-        let named = TierSettings::parse(&config.metadata)
-            .ok()
-            .and_then(|settings| settings.tier);
+        let named = crate::stream::config::tier::own_settings(config).tier;
         if manifest.phase() == Phase::Saving && named.is_some_and(|tier| tier != manifest.tier) {
             let text = format_args!(
                 "{TIER}: the stream is saved to the tier {:?}; set none first",

@@ -12,6 +12,7 @@ mod update;
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming;
+use natterjack_jsapi::extensions::metadata::Metadata;
 use natterjack_jsapi::extensions::tier::TierSettings;
 use natterjack_jsapi::stream::{Placement, StreamConfig, StreamRequest};
 use natterjack_jsapi::subjects::{NameProblem, check_name};
@@ -106,16 +107,17 @@ pub(crate) fn invalid(text: impl std::fmt::Display) -> ApiError {
 /// # Errors
 /// The first refusal, in nats-server's order.
 pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfig, ApiError> {
-    check_replacing(None, config, context)
+    check_replacing(None, None, config, context)
 }
 
-/// Like [`check`], for a configuration that replaces `old` if there is one.
+/// Like [`check`], for a configuration that replaces `old` if there is one. Accepts the metadata that is `stored` already.
 fn check_replacing(
     old: Option<&StreamConfig>,
+    stored: Option<&Metadata>,
     config: &StreamConfig,
     context: &Context<'_>,
 ) -> Result<StreamConfig, ApiError> {
-    let mut config = tier::with_kept(old, config).into_owned();
+    let mut config = tier::with_kept(old, config);
     fields::names(&config)?;
     texts::check_lengths(&config)?;
     fields::limits(&mut config, context)?;
@@ -123,7 +125,7 @@ fn check_replacing(
     fields::features(&mut config, context)?;
     origins::check(&mut config, context)?;
     subjects::check(&mut config)?;
-    tier::check(old, &config, context)?;
+    tier::check(old, stored, &config, context)?;
     check_max_bytes(&config, context)?;
     subjects::transforms(&mut config, context)?;
     if config
@@ -197,6 +199,26 @@ pub fn check_create_with(
     has_room: impl FnOnce(&StreamConfig) -> Result<(), ApiError>,
 ) -> Result<Create, ApiError> {
     let wanted = &request.config;
+    // An incoming stream has the metadata that another server has stored.
+    let original = Some(wanted).filter(|wanted| incoming::is_incoming(wanted));
+    let stored = original.or_else(|| context.streams.config(name));
+    check_creation(
+        name,
+        wanted,
+        stored.map(|stored| &stored.metadata),
+        context,
+        has_room,
+    )
+}
+
+/// Like [`check_create_with`], and accepts the metadata that is `stored` already.
+pub(super) fn check_creation(
+    name: &str,
+    wanted: &StreamConfig,
+    stored: Option<&Metadata>,
+    context: &Context<'_>,
+    has_room: impl FnOnce(&StreamConfig) -> Result<(), ApiError>,
+) -> Result<Create, ApiError> {
     check_subject_name(name, wanted)?;
     if wanted.sealed {
         return Err(invalid("stream configuration for create can not be sealed"));
@@ -211,7 +233,7 @@ pub fn check_create_with(
     if wanted.max_bytes > 0 {
         has_room(wanted)?;
     }
-    let mut config = check(wanted, context)?;
+    let mut config = check_replacing(None, stored, wanted, context)?;
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);
     }
@@ -254,7 +276,7 @@ pub fn check_restore(
     check_subject_name(name, wanted)?;
     let mut wanted = wanted.clone();
     let sealed = std::mem::take(&mut wanted.sealed);
-    let mut config = check(&wanted, context)?;
+    let mut config = check_replacing(None, Some(&wanted.metadata), &wanted, context)?;
     let allowances = &context.environment.allowances;
     allowances.check_count(&config, context.streams)?;
     has_room(&config)?;

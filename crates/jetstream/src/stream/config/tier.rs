@@ -1,11 +1,10 @@
 //! Validates a stream's tier settings. Whether the tier exists is left to the server.
 
-use std::borrow::Cow;
-
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::extensions::OFF;
+use natterjack_jsapi::extensions::metadata::{Asset, Metadata};
 use natterjack_jsapi::extensions::tier::{
-    KEYS, LOCAL_AGE, LOCAL_BYTES, RESTORING, TIER, TierSettings, offload_obstacle,
+    LOCAL_AGE, LOCAL_BYTES, RESTORING, TIER, TierSettings, offload_obstacle,
 };
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 
@@ -15,9 +14,7 @@ use super::{Context, invalid};
 #[must_use]
 pub fn own_settings(config: &StreamConfig) -> TierSettings {
     let mut settings = TierSettings::default();
-    for (key, value) in KEYS.iter().filter_map(|key| config.metadata.get_key_value(*key)) {
-        let _invalid = settings.set(key, value);
-    }
+    settings.apply_stored(&config.metadata);
     settings
 }
 
@@ -52,33 +49,19 @@ pub fn check_complete(config: &StreamConfig) -> Result<(), ApiError> {
     check_not_restoring(config).map_err(|_| natterjack_jsapi::errors::CLUSTER_NOT_AVAIL)
 }
 
-/// Adds the settings of `old` that an update omits. Removing the tier also removes the local limits that it leaves alone.
-pub(super) fn with_kept<'a>(old: Option<&StreamConfig>, wanted: &'a StreamConfig) -> Cow<'a, StreamConfig> {
-    let mut config = Cow::Borrowed(wanted);
-    let Some(old) = old else { return config };
-    let leaves = wanted.metadata.contains_key(TIER) && own_settings(wanted).tier.is_none();
-    for (key, before) in KEYS.iter().filter_map(|key| old.metadata.get_key_value(*key)) {
-        let value = match wanted.metadata.get(key) {
-            value if leaves && key != TIER && value.is_none_or(|value| value == before) => OFF,
-            None => before,
-            Some(_) => continue,
-        };
-        config.to_mut().metadata.insert(key.clone(), value.to_owned());
+/// Adds the settings of `old` that an update omits.
+pub(super) fn with_kept(old: Option<&StreamConfig>, wanted: &StreamConfig) -> StreamConfig {
+    let mut config = wanted.clone();
+    if let Some(old) = old {
+        Asset::Stream.keep_omitted(&old.metadata, &mut config.metadata);
     }
     config
 }
 
-/// The setting that `key` is a misspelling of. Other unknown keys pass, since earlier versions have accepted any.
-fn misspelt_setting(key: &str) -> Option<&'static str> {
-    let is_near = |known: &&str| {
-        key.len().abs_diff(known.len()) <= 1 && strsim::osa_distance(&key.to_ascii_lowercase(), known) <= 1
-    };
-    KEYS.into_iter().filter(|known| *known != key).find(is_near)
-}
-
-/// Checks the settings of `config`, which replaces `old` in an update.
+/// Checks the settings of `config`, which replaces `old` in an update. The entries in `stored` may have any key and value.
 pub(super) fn check(
     old: Option<&StreamConfig>,
+    stored: Option<&Metadata>,
     config: &StreamConfig,
     context: &Context<'_>,
 ) -> Result<(), ApiError> {
@@ -87,24 +70,8 @@ pub(super) fn check(
     if config.metadata.contains_key(RESTORING) {
         return refuse(RESTORING, "only the server sets this key");
     }
-    // An unset variable in a template must not delete the backup.
-    let is_blank = |key: &&str| {
-        config
-            .metadata
-            .get(*key)
-            .is_some_and(|value| value.trim().is_empty())
-    };
-    let is_new = |key: &&str| old.is_none_or(|old| old.metadata.get(*key) != config.metadata.get(*key));
-    if let Some(key) = KEYS.into_iter().filter(is_blank).find(is_new) {
-        return refuse(key, &format!("is empty; \"{OFF}\" removes the setting"));
-    }
-    // A typing mistake must not leave a stream without its backup.
-    for key in config.metadata.keys().map(String::as_str) {
-        if let Some(known) = misspelt_setting(key).filter(|_| is_new(&key)) {
-            return refuse(key, &format!("unknown setting; did you mean {known}?"));
-        }
-    }
-    let own = TierSettings::parse(&config.metadata).map_err(invalid)?;
+    Asset::Stream.check(stored, &config.metadata).map_err(invalid)?;
+    let own = own_settings(config);
     let Some((first_key, _)) = own.entries().next() else {
         return Ok(());
     };
@@ -203,7 +170,7 @@ mod tests {
                     config
                 }),
             };
-            if self.stream.is_none() {
+            if self.stream.is_none() && checked.is_ok() {
                 let restored = check_restore("S", &request.config, &context, |_| Ok(()));
                 assert_eq!(restored, checked);
             }
@@ -235,7 +202,9 @@ mod tests {
             ("", "Tier=cold", "10052 Tier"),
             ("", "tier=cold local-age=1h", "10052 local-age"),
             ("", "tier=cold local_byte=1MB", "10052 local_byte"),
-            ("", "team=shop", "team=shop"),
+            ("", "storage_tier=cold", "10052 storage_tier"),
+            ("", "order_by=subject", "10052 order_by"),
+            ("", "tier=cold local_bytes=100.000", "10052 local_bytes"),
             ("", "restoring=1@cold", "10052 restoring"),
             (memory, "tier=cold", "10052 tier"),
             (memory, "tier=none", "tier=none"),
@@ -278,12 +247,29 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_key_of_an_earlier_version_does_not_prevent_updates() {
+    fn what_an_earlier_version_has_stored_prevents_no_update_or_restore() {
         let mut account = Account::default();
         account.put("", "");
         let metadata = &mut account.stream.as_mut().unwrap().metadata;
         metadata.insert("natterjack.tiers".into(), "2".into());
-        assert_eq!(account.put("", "tiers=2 tier=cold"), "tier=cold tiers=2");
+        metadata.insert(LOCAL_BYTES.into(), "100.000".into());
+        assert_eq!(
+            account.put("", "tiers=2 tier=cold"),
+            "local_bytes=100.000 tier=cold tiers=2"
+        );
+        let environment = Environment::new("A");
+        let context = |streams| Context {
+            environment: &environment,
+            streams,
+            pedantic: false,
+        };
+        let again = check_create("S", &request("", "tiers=2"), &context(&account));
+        assert_eq!(again, Ok(Create::Existing));
+        let (stored, empty) = (account.stream.clone().unwrap(), Account::default());
+        assert_eq!(
+            check_restore("S", &stored, &context(&empty), |_| Ok(())),
+            Ok(stored)
+        );
     }
 
     #[test]

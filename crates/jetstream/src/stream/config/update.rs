@@ -18,13 +18,14 @@ pub fn check_update(
     request: &StreamRequest,
     context: &Context<'_>,
 ) -> Result<StreamConfig, ApiError> {
-    let config = check_replacing(old, &request.config, context)?;
+    let stored = old.map(|old| &old.metadata);
+    let config = check_replacing(old, stored, &request.config, context)?;
     if config.name != name {
         return Err(errors::STREAM_MISMATCH);
     }
     let old = old.ok_or(errors::STREAM_NOT_FOUND)?;
     // Like nats-server, validate the corrected request again: a correction may violate another rule.
-    let mut config = check_replacing(Some(old), &config, context)?;
+    let mut config = check_replacing(Some(old), stored, &config, context)?;
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);
     }

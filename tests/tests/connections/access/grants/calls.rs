@@ -187,7 +187,8 @@ async fn only_delivered_messages_become_dead_letters() -> Outcome {
             json!({"natterjack.dead_letter": "vault.anna"}),
             Some("vault.anna"),
         ),
-        ("pull", "", json!({}), Some("vault.all")),
+        ("pull", "", json!({}), Some("vault.anna")),
+        ("other", "", json!({}), Some("vault.all")),
         ("push", "_INBOX.a", json!({}), None),
     ] {
         assert_eq!(
@@ -201,7 +202,7 @@ async fn only_delivered_messages_become_dead_letters() -> Outcome {
             ..ConsumerConfig::default()
         });
         assert_eq!(settings.dead_letter.as_deref(), expected, "{info}");
-        assert_eq!(settings.dead_letter_expired, None, "{info}");
+        assert_eq!(settings.dead_letter_expired, expected.map(|_| false), "{info}");
     }
     Ok(())
 }

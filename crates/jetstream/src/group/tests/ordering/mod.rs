@@ -3,6 +3,7 @@
 mod dead_letters;
 mod model;
 mod servers;
+mod settings;
 mod workers;
 mod workers_model;
 

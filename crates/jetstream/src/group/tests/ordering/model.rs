@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
-use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, ORDER_BY};
+use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, OFF, ORDER_BY};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::Seq;
 
@@ -40,6 +40,9 @@ struct Model {
     is_by_token: bool,
     /// Whether the consumer has always been ordered.
     is_ordered: bool,
+    /// Whether it has always had a dead-letter subject. Otherwise its keys and its floor may have passed messages that were
+    /// given up. Those must still stay in the stream, and become dead letters in the end.
+    never_gave_up: bool,
 }
 
 impl Model {
@@ -78,6 +81,7 @@ impl Model {
             removed: BTreeSet::new(),
             is_by_token: order != "subject",
             is_ordered: true,
+            never_gave_up: true,
         }
     }
 
@@ -89,6 +93,10 @@ impl Model {
             .keys()
             .filter(move |other| **other != seq && key(other) == key(&seq));
         all.copied().filter(|other| !self.removed.contains(other))
+    }
+
+    fn may_be_given_up(&self, seq: u64) -> bool {
+        !self.never_gave_up && self.delivered.contains(&seq)
     }
 
     /// Checks and records what the servers have sent.
@@ -106,7 +114,7 @@ impl Model {
             );
             for other in self.same_key(seq).filter(|_| self.is_ordered) {
                 assert!(
-                    other > seq || self.settled.contains(&other),
+                    other > seq || self.settled.contains(&other) || self.may_be_given_up(other),
                     "{seq} overtakes {other}"
                 );
                 assert!(
@@ -118,9 +126,12 @@ impl Model {
             self.held.insert(seq, reply);
         }
         for (_, seq, headers) in letters {
+            // A message that is given up loses the reason of its term.
+            let is_compared = |line: &&str| self.never_gave_up || line.starts_with("Nats-Msg-Id");
+            let first = self.dead.entry(seq).or_insert_with(|| headers.clone());
             assert_eq!(
-                *self.dead.entry(seq).or_insert_with(|| headers.clone()),
-                headers,
+                Vec::from_iter(first.lines().filter(is_compared)),
+                Vec::from_iter(headers.lines().filter(is_compared)),
                 "a retry is a duplicate"
             );
             let reply = match self.rng.below(6) {
@@ -148,12 +159,13 @@ impl Model {
                 "retention has removed {seq}"
             );
         }
+        let first_open = open.iter().find(|seq| !self.may_be_given_up(**seq));
         let Some((group, _, now)) = self.servers.serving() else {
             return;
         };
         let info = group.consumer_info(ID, now).unwrap();
         assert!(
-            open.iter().all(|seq| *seq > info.ack_floor.stream_seq),
+            first_open.is_none_or(|seq| *seq > info.ack_floor.stream_seq),
             "the floor passes one of {open:?}: {info:?}"
         );
         let pending = info.num_pending;
@@ -162,6 +174,7 @@ impl Model {
             !self.removed.contains(seq)
                 && consumer.needs(**seq, subject.as_bytes())
                 && !consumer.state.pending.contains(**seq)
+                && !consumer.state.is_given_up(**seq)
         };
         let stored = self
             .subjects
@@ -209,10 +222,12 @@ impl Model {
             return;
         };
         let rng = &mut self.rng;
+        let has_letters = group.consumers.config(ID).unwrap().metadata[DEAD_LETTER] != OFF;
         let chosen: Vec<_> = self.held.extract_if(.., |_, _| rng.below(odds) == 0).collect();
         for (seq, reply) in chosen {
             let body = bodies[usize::try_from(rng.below(bodies.len() as u64)).unwrap()];
-            self.settled.extend((body == "+ACK").then_some(seq));
+            let is_final = body == "+ACK" || (body.starts_with("+TERM") && !has_letters);
+            self.settled.extend(is_final.then_some(seq));
             group.on_ack(
                 ID,
                 now,
@@ -253,14 +268,24 @@ impl Model {
         let order = ORDERS.get(usize::try_from(self.rng.below(4)).unwrap());
         self.is_by_token &= order != Some(&"subject");
         self.is_ordered &= order.is_some();
-        self.config.metadata.remove(ORDER_BY);
-        order
-            .into_iter()
-            .for_each(|order| set(&mut self.config, ORDER_BY, order));
-        self.command(Command::ConsumerUpdate {
-            id: ID,
-            config: Box::new(self.config.clone()),
-        });
+        self.update(ORDER_BY, order.unwrap_or(&OFF));
+    }
+
+    /// Sends an update that names one setting, and must keep the others.
+    fn update(&mut self, key: &str, value: &str) {
+        self.settle();
+        let mut config = Box::new(self.config.clone());
+        config.metadata = [(key.to_owned(), value.to_owned())].into();
+        set(&mut self.config, key, value);
+        self.servers.leader().0.keep_consumer_settings("c", &mut config);
+        assert_eq!(*config, self.config);
+        self.command(Command::ConsumerUpdate { id: ID, config });
+    }
+
+    fn toggle_dead_letters(&mut self) {
+        self.never_gave_up = false;
+        let is_off = self.config.metadata[DEAD_LETTER] == OFF;
+        self.update(DEAD_LETTER, if is_off { "dead" } else { OFF });
     }
 
     fn step(&mut self) {
@@ -302,6 +327,7 @@ impl Model {
 
     /// Acknowledges everything, and checks that nothing is lost or left.
     fn drain(mut self) {
+        self.update(DEAD_LETTER, "dead");
         let last = self.subjects.len() as u64;
         let is_drained = (0..3 * last + 100).any(|_| {
             self.pull();
@@ -313,7 +339,10 @@ impl Model {
                 .servers
                 .serving()
                 .and_then(|(group, _, now)| group.consumer_info(ID, now));
-            info.is_some_and(|info| (info.num_pending, info.num_ack_pending) == (0, 0))
+            // Messages that were given up count as redelivered.
+            info.is_some_and(|info| {
+                (info.num_pending, info.num_ack_pending, info.num_redelivered) == (0, 0, 0)
+            })
         });
         assert!(is_drained, "the consumer stalls");
         let lost: Vec<u64> = (1..=last)
@@ -333,6 +362,10 @@ fn run(seeds: std::ops::Range<u64>) {
         let outcome = std::panic::catch_unwind(|| {
             let mut model = Model::new(seed);
             (0..250).for_each(|_| model.step());
+            for _ in 0..4 {
+                model.toggle_dead_letters();
+                (0..20).for_each(|_| model.step());
+            }
             model.drain();
         });
         assert!(outcome.is_ok(), "seed {seed}");

@@ -55,8 +55,11 @@ pub(crate) const TIER_METADATA: &[(&str, &[&str])] = &[
 
 /// The other metadata keys that a server reads, with ordinary values.
 pub(crate) const METADATA: &[(&str, &[&str])] = &[
-    ("natterjack.order_by", &["subject", "tokens:2", "header:Key"]),
-    ("natterjack.dead_letter", &["s5.dead.0", "out.dead"]),
+    (
+        "natterjack.order_by",
+        &["subject", "tokens:2", "header:Key", "none"],
+    ),
+    ("natterjack.dead_letter", &["s5.dead.0", "out.dead", "none"]),
     ("natterjack.max_delayed", &["1", "100"]),
     ("natterjack.on_dead_letter", &["block", "continue", "none"]),
     ("natterjack.on_disconnect", &["redeliver", "wait"]),

@@ -86,6 +86,29 @@ fn settings_are_set_kept_and_removed() {
 }
 
 #[test]
+fn a_configuration_file_removes_the_settings_that_it_lacks() {
+    let server = with_dead_letters("");
+    ok(
+        &server,
+        "con edit S C --order-by subject --on-dead-letter block --dead-letter-expired",
+    );
+    let edited = ok(&server, "con edit S C --no-order-by");
+    assert_has(
+        &edited,
+        &["- on_dead_letter: \"block\"", "Dead Letter Subject: dead"],
+    );
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("consumer.json");
+    std::fs::write(&file, r#"{"ack_policy":"explicit"}"#).unwrap();
+    let edited = ok(
+        &server,
+        &format!("con edit S C --config {} --force", file.display()),
+    );
+    assert_has(&edited, &["+ dead_letter: \"none\""]);
+    assert!(json(&server, "con explain S C --json --state")["dead_letters"].is_null());
+}
+
+#[test]
 #[ignore = "needs nats-server"]
 fn nats_server_is_not_given_settings_silently() {
     let server = Server::nats_server("");

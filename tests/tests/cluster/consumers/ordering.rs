@@ -132,6 +132,37 @@ fn a_restored_consumer_gets_the_policies() -> Outcome {
     })
 }
 
+#[test]
+fn declaring_again_keeps_the_settings_of_a_stream_and_its_consumer() -> Outcome {
+    run_within(LIMIT, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let servers = cluster(3, USERS).await?;
+        let (admin, app) = (servers[0].client().await?, connect(&servers[1], "app").await?);
+        let stream = json!({"name": "S", "subjects": ["s.*"], "num_replicas": 3});
+        let mut untiered = stream.clone();
+        untiered["metadata"] = json!({"natterjack.tier": "none"});
+        patient::api(&admin, "STREAM.CREATE.S", &untiered.to_string()).await?;
+        let updated = patient::api(&app, "STREAM.UPDATE.S", &stream.to_string()).await?;
+        assert_eq!(updated["config"]["metadata"]["natterjack.tier"], "none");
+
+        let declared = consumer("dead.secret");
+        patient::api(&admin, "CONSUMER.CREATE.S.c", &declared).await?;
+        let mut request: serde_json::Value = serde_json::from_str(&declared)?;
+        request["config"]["metadata"] = json!({});
+        for (action, description) in [("create", ""), ("update", "new"), ("", "newer")] {
+            (request["action"], request["config"]["description"]) = (json!(action), json!(description));
+            let info = patient::api(&app, "CONSUMER.CREATE.S.c", &request.to_string()).await?;
+            assert_eq!(
+                info["config"]["metadata"]["natterjack.dead_letter"], "dead.secret",
+                "{info}"
+            );
+        }
+        Ok(())
+    })
+}
+
 /// Pulls one message of consumer `c`, and returns its payload and ack subject.
 async fn next(client: &Client) -> Outcome<(String, String)> {
     eventually("a delivery", LIMIT, || async {

@@ -211,7 +211,7 @@ fn bad_settings_loops_and_forbidden_subjects_are_refused() -> Outcome {
             api(&app, "CONSUMER.EXPLAIN.S.c", "").await?["dead_letters"]["subject"],
             "dead.app"
         );
-        let body = request("S", &dead_letter("dead.app"));
+        let body = request("S", &dead_letter("dead.other"));
         let imported = connect(&server, "b")
             .await?
             .request("a.API.CONSUMER.CREATE.S.c", body.into())

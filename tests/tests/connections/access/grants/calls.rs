@@ -181,6 +181,7 @@ async fn only_delivered_messages_become_dead_letters() -> Outcome {
     let expired = config("", json!({"natterjack.dead_letter_expired": "TRUE"}));
     assert_eq!(create(&anna, "pull", expired).await?["error"]["code"], 403);
     for (name, deliver, metadata, expected) in [
+        ("pull", "", json!({}), Some("vault.all")),
         (
             "pull",
             "",
@@ -188,7 +189,6 @@ async fn only_delivered_messages_become_dead_letters() -> Outcome {
             Some("vault.anna"),
         ),
         ("pull", "", json!({}), Some("vault.anna")),
-        ("other", "", json!({}), Some("vault.all")),
         ("push", "_INBOX.a", json!({}), None),
     ] {
         assert_eq!(

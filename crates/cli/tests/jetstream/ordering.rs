@@ -87,7 +87,7 @@ fn settings_are_set_kept_and_removed() {
 
 #[test]
 fn a_configuration_file_removes_the_settings_that_it_lacks() {
-    let server = with_dead_letters("");
+    let server = with_dead_letters("--storage file");
     ok(
         &server,
         "con edit S C --order-by subject --on-dead-letter block --dead-letter-expired",

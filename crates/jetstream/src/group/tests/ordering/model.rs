@@ -20,6 +20,13 @@ const ID: u32 = 1;
 /// Each of these makes the second token of a subject part of the key, and the first two nothing else.
 const ORDERS: [&str; 3] = ["tokens:2", "header:K", "subject"];
 
+/// The state of the dead-letter stream.
+#[derive(PartialEq)]
+enum Target {
+    Unreliable,
+    Silent,
+}
+
 struct Model {
     servers: Servers,
     rng: SeededRng,
@@ -43,6 +50,7 @@ struct Model {
     /// Whether it has always had a dead-letter subject. Otherwise its keys and its floor may have passed messages that were
     /// given up. Those must still stay in the stream, and become dead letters in the end.
     never_gave_up: bool,
+    target: Target,
 }
 
 impl Model {
@@ -82,6 +90,7 @@ impl Model {
             is_by_token: order != "subject",
             is_ordered: true,
             never_gave_up: true,
+            target: Target::Unreliable,
         }
     }
 
@@ -136,7 +145,7 @@ impl Model {
             );
             let reply = match self.rng.below(6) {
                 0 => &br#"{"error":{"description":"full"},"stream":"D"}"#[..],
-                1 => b"",
+                n if n == 1 || self.target == Target::Silent => b"",
                 _ => STORED,
             };
             self.settled.extend((reply == STORED).then_some(seq));
@@ -282,6 +291,37 @@ impl Model {
         self.command(Command::ConsumerUpdate { id: ID, config });
     }
 
+    /// Leaves the consumer unused beyond its inactive threshold, while dead letters wait.
+    fn idle(&mut self) {
+        self.target = Target::Silent;
+        self.pull();
+        self.settle();
+        self.answer(1, &["+TERM why"]);
+        self.settle();
+        let status = self
+            .servers
+            .serving()
+            .and_then(|(group, _, now)| group.consumers().status(ID, now));
+        if status
+            .and_then(|status| status.dead_letters)
+            .is_some_and(|letters| letters.waiting > 0)
+        {
+            for threshold in [1, 0] {
+                self.config.inactive_threshold = Nanos::from_secs(threshold);
+                self.update(DEAD_LETTER, "dead");
+                for _ in 0..3 {
+                    self.servers.advance(4 * SECOND);
+                    self.settle();
+                }
+                assert!(
+                    self.servers.leader().0.consumers.get(ID).is_some(),
+                    "deleted as idle"
+                );
+            }
+        }
+        self.target = Target::Unreliable;
+    }
+
     fn toggle_dead_letters(&mut self) {
         self.never_gave_up = false;
         let is_off = self.config.metadata[DEAD_LETTER] == OFF;
@@ -362,6 +402,7 @@ fn run(seeds: std::ops::Range<u64>) {
         let outcome = std::panic::catch_unwind(|| {
             let mut model = Model::new(seed);
             (0..250).for_each(|_| model.step());
+            model.idle();
             for _ in 0..4 {
                 model.toggle_dead_letters();
                 (0..20).for_each(|_| model.step());

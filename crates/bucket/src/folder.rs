@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use natterjack_files::private;
+use natterjack_store::disk::{close_tree, is_open_to_all};
 use natterjack_tier::{BucketError, Condition, Listing, Version};
 
 use crate::http::OBJECT_BYTES_MAX;
@@ -68,7 +70,7 @@ impl Folder {
         let open = move |root: &Path| {
             if creates {
                 let missing = root.ancestors().take_while(|folder| !folder.exists()).count();
-                fs::create_dir_all(root)?;
+                private::create_dir_all(root)?;
                 open_lock(root)?;
                 root.ancestors().take(missing + 1).try_for_each(sync_folder)?;
             }
@@ -81,6 +83,12 @@ impl Folder {
         Err(BucketError::Refused(format!(
             "the folder {root} is missing or empty, as if its disk were not mounted. To use it as it is, put any file into it"
         )))
+    }
+
+    /// Closes the objects to other users, if an earlier version has left them open.
+    pub(crate) async fn close_to_others(&self) {
+        // A folder that cannot be reached fails its requests, which reports it.
+        let _unreachable = self.run(0, close_to_others).await;
     }
 
     pub(crate) async fn get(
@@ -175,6 +183,38 @@ fn check_mounted(root: &Path) -> io::Result<()> {
     ))
 }
 
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+/// Whether an entry of the root is the tier's, as an account with `<stream>/<id>` is, and not an operator's.
+fn is_own(path: &Path) -> bool {
+    let is_id = |folder: PathBuf| {
+        let name = folder.file_name().unwrap_or_default().as_encoded_bytes();
+        name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit) && folder.is_dir()
+    };
+    path.ends_with(LOCK)
+        || path.ends_with(TEMPORARY)
+        || entries(path).any(|stream| entries(&stream).any(is_id))
+}
+
+/// The root keeps its mode if it is a link or holds anything else.
+fn close_to_others(root: &Path) -> io::Result<()> {
+    let (own, others): (Vec<_>, Vec<_>) = entries(root).partition(|path| is_own(path));
+    if !own.is_empty() && others.is_empty() && !root.is_symlink() {
+        let _best_effort = private::restrict(root);
+    }
+    let failures: Vec<_> = own.iter().filter_map(|path| close_tree(path).err()).collect();
+    if let Some(error) = failures.first().filter(|_| is_open_to_all(root)) {
+        tracing::warn!(
+            "The tier in {} is open to other users and cannot be closed ({error}): restrict it, or the volume that holds it",
+            root.display()
+        );
+    }
+    Ok(())
+}
+
 fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -194,7 +234,7 @@ pub(crate) fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Vec<u8>
 }
 
 fn open_lock(root: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).open(root.join(LOCK))
+    private::options().append(true).create(true).open(root.join(LOCK))
 }
 
 /// Takes the root's lock, until the file is dropped.
@@ -219,7 +259,7 @@ fn create_folders(root: &Path, folder: &Path) -> io::Result<()> {
         return Ok(());
     };
     create_folders(root, parent)?;
-    fs::create_dir(folder)
+    private::create_dir(folder)
 }
 
 /// Removes the leftovers of crashed writers, and creates a locked temporary file.
@@ -227,13 +267,13 @@ fn create_temporary(root: &Path) -> io::Result<(File, PathBuf)> {
     let (_lock, folder) = (lock(root)?, root.join(TEMPORARY));
     create_folders(root, &folder)?;
     for path in fs::read_dir(&folder)?.flatten().map(|entry| entry.path()) {
-        let file = File::options().write(true).open(&path);
+        let file = private::options().write(true).open(&path);
         if file.is_ok_and(|file| file.try_lock().is_ok()) {
             drop(fs::remove_file(&path));
         }
     }
     let path = folder.join(crate::random_name());
-    let file = File::create_new(&path)?;
+    let file = private::create_new(&path)?;
     file.try_lock()?;
     Ok((file, path))
 }

@@ -35,7 +35,7 @@ impl Tiers {
         }
     }
 
-    /// Applies the configuration, at the start and on reload. Does no I/O.
+    /// Applies the configuration, at the start and on reload. Waits for no I/O.
     pub fn configure(&self, configured: &[TierOptions]) {
         let mut tiers = self.tiers.lock();
         for options in configured {
@@ -135,6 +135,12 @@ impl Tier {
         }
         let capacity = if is_removed { 0 } else { options.cache_size };
         self.disk.resize(capacity, &self.cache);
+        let connection = self.connection();
+        if matches!(connection.backend, Backend::Folder(_)) {
+            self.cache
+                .worker
+                .spawn(async move { connection.close_to_others().await });
+        }
     }
 
     fn connection(&self) -> Arc<Connection> {
@@ -331,6 +337,12 @@ impl Connection {
             names.sort_unstable();
         }
         Ok(listing)
+    }
+
+    async fn close_to_others(&self) {
+        if let (Backend::Folder(folder), false) = (&self.backend, self.options.read_only) {
+            folder.close_to_others().await;
+        }
     }
 
     async fn probe(&self, has_objects: bool) -> Result<(), BucketError> {

@@ -2,8 +2,8 @@
 //! each to the broker and the peer transport. Stopping an instance keeps its data on disk.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -19,6 +19,12 @@ use super::JetStream;
 use super::timings::Timings;
 use crate::backup::admission::Restores;
 use crate::instance::{StartError, banner};
+use crate::storage::DirectoryError;
+
+/// Runs before a storage directory is locked and opened, and may keep JetStream from starting on it.
+pub trait StoreCheck: std::fmt::Debug + Send + Sync {
+    fn before_open(&self, host: &Host, folder: &Path) -> Result<(), DirectoryError>;
+}
 
 #[derive(Debug)]
 pub struct Host {
@@ -28,8 +34,10 @@ pub struct Host {
     /// The storage directory that was chosen for lack of a `store_dir`. A reload must not choose another.
     pub(crate) default_folder: OnceLock<PathBuf>,
     pub(crate) restores: Restores,
-    /// Whether this is the `import` command, which may open the store of an unfinished import.
+    /// Whether this is an import, which may open the store of an unfinished one, and does not log its start and stop.
     pub is_import: AtomicBool,
+    /// Set for a server, and not for a tool.
+    pub store_check: OnceLock<Box<dyn StoreCheck>>,
     peers: OnceLock<Arc<Peers>>,
     jetstream: ArcSwapOption<JetStream>,
     /// Whether JetStream has been shut down permanently; locked during that shutdown.
@@ -44,6 +52,7 @@ impl Host {
             default_folder: OnceLock::new(),
             restores: Restores::default(),
             is_import: AtomicBool::new(false),
+            store_check: OnceLock::new(),
             peers: OnceLock::new(),
             jetstream: ArcSwapOption::empty(),
             is_shut_down: tokio::sync::Mutex::default(),
@@ -67,6 +76,18 @@ impl Host {
     /// The options at start-up.
     pub fn options(&self) -> &Options {
         &self.broker.options
+    }
+
+    /// Whether JetStream runs in clustered mode.
+    pub fn is_clustered(&self) -> bool {
+        let cluster = self.broker.cluster.get();
+        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.broker.extends_hub()
+    }
+
+    fn log_step(&self, step: impl std::fmt::Display) {
+        if !self.is_import.load(Ordering::Relaxed) {
+            tracing::info!("{step}");
+        }
     }
 
     /// Names of all clusters that can share streams, including this one. Empty without gateways.
@@ -135,18 +156,20 @@ impl Host {
 
     /// Starts JetStream with the current configuration. Blocks while streams are recovered from disk.
     pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
-        tracing::info!("Starting JetStream");
+        self.log_step("Starting JetStream");
         let started_at = Instant::now();
         if self.broker.config.load().options.storage().is_none() {
             tracing::warn!("Temporary storage directory used, data could be lost on system reboot");
         }
         let jetstream = JetStream::open(Arc::clone(self))?;
-        banner::log_jetstream(&jetstream);
+        if !self.is_import.load(Ordering::Relaxed) {
+            banner::log_jetstream(&jetstream);
+        }
         // Registered before it starts, so that a shutdown also finds a partly started instance.
         self.jetstream.store(Some(Arc::clone(&jetstream)));
         self.broker.set_jetstream(Some(Arc::clone(&jetstream) as _));
         jetstream.start()?;
-        tracing::info!("Took {:?} to start JetStream", started_at.elapsed());
+        self.log_step(format_args!("Took {:?} to start JetStream", started_at.elapsed()));
         Ok(())
     }
 
@@ -189,9 +212,9 @@ impl Host {
     async fn disable(&self) {
         self.broker.set_jetstream(None);
         if let Some(jetstream) = self.jetstream.swap(None) {
-            tracing::info!("Initiating JetStream Shutdown...");
+            self.log_step("Initiating JetStream Shutdown...");
             jetstream.shut_down().await;
-            tracing::info!("JetStream Shutdown");
+            self.log_step("JetStream Shutdown");
         }
     }
 
@@ -223,13 +246,13 @@ impl Host {
         let Some(jetstream) = self.jetstream().filter(|_| !*stopped) else {
             return;
         };
-        tracing::info!("Initiating JetStream Shutdown...");
+        self.log_step("Initiating JetStream Shutdown...");
         if let Some(node) = jetstream.cluster_node() {
             node.leadership().prepare_shutdown().await;
         }
         jetstream.stop().await;
         *stopped = true;
-        tracing::info!("JetStream Shutdown");
+        self.log_step("JetStream Shutdown");
     }
 }
 

@@ -39,7 +39,7 @@ mod time;
 pub mod timings;
 
 pub use account::JsAccount;
-pub use host::Host;
+pub use host::{Host, StoreCheck};
 pub use instance::{JetStream, StartError};
 pub use meta::{MetaGroup, consumer_group_name, peer_infos};
 pub use reconcile::availability::{Availability, MetaAvailability, StreamAvailability};

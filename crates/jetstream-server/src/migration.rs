@@ -2,11 +2,13 @@
 //! commands read and write nats-server's files.
 
 mod error;
+pub mod imported;
 pub mod messages;
 pub mod nats_store;
 pub mod raft_state;
 pub mod unfinished;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use futures_util::FutureExt as _;
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::archive::Entry;
 use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_jetstream::meta::Change;
 use natterjack_jetstream::restore::ConsumerAdmission;
 use natterjack_jetstream::stream::{Context, check_restore};
 use natterjack_jsapi::stream::{StreamConfig, StreamState};
@@ -24,8 +27,9 @@ use tokio::sync::mpsc;
 use super::account::JsAccount;
 use super::stream::Stream;
 use crate::backup::restore::{append_messages, wait_until_durable};
-use crate::storage::StorageError;
-use crate::stream::requests::{ArchiveRequest, Query};
+use crate::storage::{StorageError, strays};
+use crate::stream::requests::{ArchiveRequest, Control, Ending, Query};
+use crate::stream::subscriptions;
 pub use error::NatsStoreError;
 
 /// Messages that are passed to the stream's task at a time.
@@ -94,6 +98,11 @@ fn has_limits(config: &StreamConfig) -> bool {
 async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
     let imported = stream.ask(|reply| ArchiveRequest::ImportSources(sources, reply));
     imported.await.ok_or(errors::STREAM_NOT_FOUND)?;
+    checkpoint(stream).await
+}
+
+/// Waits until the stream's folder has all of it, without the journal.
+async fn checkpoint(stream: &Arc<Stream>) -> Result<(), ApiError> {
     wait_until_durable(stream).await?;
     let applied_index = stream.ask(ArchiveRequest::AppliedIndex).await;
     let applied_index = applied_index.ok_or(errors::STREAM_NOT_FOUND)?;
@@ -185,6 +194,32 @@ impl JsAccount {
             Some(stream) => self.delete_stream(&stream).await,
             None => Ok(()),
         }
+    }
+
+    /// The streams whose name or subjects one with `config` would need.
+    pub fn streams_in_the_way_of(&self, config: &StreamConfig) -> Vec<Arc<Stream>> {
+        let mut streams = self.all_streams();
+        streams.retain(|other| strays::conflict(config, &other.config()).is_some());
+        streams
+    }
+
+    /// Quarantines a stream, and returns its new folder unless it was empty.
+    pub async fn set_aside(&self, stream: &Arc<Stream>) -> Result<Option<PathBuf>, StorageError> {
+        let saved = checkpoint(stream).await;
+        saved.map_err(|error| std::io::Error::other(error.to_string()))?;
+        subscriptions::unsubscribe_all(stream, &self.account);
+        self.streams.write().remove(&stream.name);
+        self.local_configs.write().remove(&stream.name);
+        drop(stream.ask(|reply| Control::End(Ending::Stopped, reply)).await);
+        let (store, group) = (self.jetstream.store.clone(), stream.group);
+        let quarantine = move || {
+            store.flush();
+            store.quarantine(&store.stray(group)?, "an import has replaced it")
+        };
+        // The folder goes first, or a start after a crash would adopt it.
+        let folder = tokio::task::spawn_blocking(quarantine).await??;
+        self.jetstream.update_catalog(Change::Delete(group)).await?;
+        Ok(folder)
     }
 
     /// Takes a snapshot of each of the account's streams, sorted by name.

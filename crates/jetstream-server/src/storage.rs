@@ -1,5 +1,6 @@
-//! The storage directory and its lock, and the disk and memory limits that derive from the machine.
+//! The storage directory and its lock, and the memory limits that derive from the machine.
 
+pub mod capacity;
 pub(crate) mod catalog;
 pub(crate) mod default_folder;
 mod error;
@@ -7,27 +8,24 @@ pub mod inline_commit;
 pub(crate) mod maintenance;
 pub mod misplaced;
 pub mod names;
+pub(crate) mod privacy;
 mod standalone;
 pub(crate) mod strays;
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
+use natterjack_files::private;
 use natterjack_net::platform::{Platform, platform};
 use natterjack_store::{Cipher, Encryption, Key};
 
+pub(crate) use capacity::{is_short_of_space, journal_files_max, reserve_bytes};
 pub use error::{DirectoryError, StorageError};
 
 /// The file in the storage directory that a running server has locked.
 const LOCK_FILE: &str = "LOCK";
-
-/// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
-const RESERVE_DIVISOR: u64 = 32;
-const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
-const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
 /// Creates the folder if needed, locks it for this process, and runs `open`. Returns the lock and the result of `open`
 /// once the folder is durable. Its syncs run beside those of `open`, so that a start does not wait for each in turn.
@@ -35,6 +33,7 @@ pub(crate) fn lock_and_open<T>(folder: &Path, open: impl FnOnce() -> T) -> Resul
     let created = folder.ancestors().take_while(|path| is_missing(path));
     let parents: Vec<&Path> = created.filter_map(Path::parent).collect();
     let lock = lock(folder)?;
+    privacy::close_store(folder);
     let mut syncs: Vec<FolderSync<'_>> = vec![(sync_folder, folder)];
     for parent in parents {
         syncs.push((sync_parent, parent));
@@ -79,7 +78,7 @@ fn lock(folder: &Path) -> Result<File, DirectoryError> {
         _ => return Err(DirectoryError::NotADirectory),
     }
     let path = folder.join(LOCK_FILE);
-    let file = File::options()
+    let file = private::options()
         .create(true)
         .truncate(false)
         .write(true)
@@ -111,7 +110,7 @@ fn sync_folder(folder: &Path) -> Result<(), DirectoryError> {
 }
 
 fn create_folder(folder: &Path) -> Result<(), DirectoryError> {
-    std::fs::create_dir_all(folder).map_err(|error| {
+    private::create_dir_all(folder).map_err(|error| {
         if error.kind() == ErrorKind::NotADirectory {
             return DirectoryError::NotADirectory;
         }
@@ -138,58 +137,15 @@ pub fn encryption(options: &Options) -> Option<Encryption> {
     })
 }
 
-/// Disk space used by all files under `folder`, bytes. Skips unreadable files.
-fn disk_usage(folder: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else {
-        return 0;
-    };
-    let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
-        // `st_blocks` counts 512-byte units, regardless of the disk's block size.
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    });
-    sizes.sum()
-}
-
-/// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
-/// to 12 MiB from memory to segments. Small disks reserve less.
-pub(crate) fn reserve_bytes(folder: &Path) -> u64 {
-    (disk_size(folder).unwrap_or(0) / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
-}
-
-fn disk_size(folder: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(folder).ok()?;
-    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
-}
-
-/// Number of full journal files above which streams must checkpoint. On a small disk they take up an eighth of it.
-pub(crate) fn journal_files_max(folder: &Path) -> usize {
-    let default = natterjack_store::StoreOptions::default();
-    let files =
-        disk_size(folder).and_then(|size| usize::try_from(size / 8 / default.journal_file_bytes).ok());
-    files.unwrap_or(usize::MAX).clamp(2, default.journal_files_max)
-}
-
-/// Whether free space is so low that retaining the raft log for an offline peer could fill the disk.
-pub(crate) fn is_short_of_space(folder: &Path) -> bool {
-    const FREE_BYTES_MIN: u64 = 2 << 30;
-    rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
-}
-
-/// The memory and file storage limits. They default to 75% of the available memory, and to 75% of the disk space that
-/// is free or already used by the store.
+/// The memory and file storage limits. The first defaults to 75% of the available memory.
 pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
         .max_memory_bytes
         .unwrap_or_else(|| available_memory() / 4 * 3);
-    let disk = configured.max_store_bytes.unwrap_or_else(|| {
-        rustix::fs::statvfs(folder).map_or(1 << 40, |s| {
-            let free = s.f_bavail.saturating_mul(s.f_frsize);
-            free.saturating_add(disk_usage(folder)) / 4 * 3
-        })
-    });
+    let disk = configured
+        .max_store_bytes
+        .unwrap_or_else(|| capacity::default_limit(folder));
     (memory, disk)
 }
 

@@ -16,6 +16,7 @@ use crate::error::StartError;
 use crate::process::shutdown;
 use crate::server::Server;
 use crate::startup;
+use crate::tools::migrate::Program;
 
 /// The settings of an [`EmbeddedServer`]. By default it serves core NATS on a free port of `127.0.0.1`.
 ///
@@ -68,7 +69,8 @@ impl Builder {
         self
     }
 
-    /// Starts the server, and blocks until its streams are recovered and it accepts clients.
+    /// Starts the server, and blocks until its streams are recovered, or imported from nats-server's files, and it
+    /// accepts clients.
     ///
     /// # Errors
     /// The server cannot start. It has then released its ports and its store.
@@ -169,7 +171,7 @@ fn run(source: ConfigSource, ready: &SyncSender<Handle>) -> Result<(), StartErro
     let (settings, tls) = source.load().map_err(StartError::config)?;
     let runtime = startup::runtime()?;
     let staplers = runtime.block_on(startup::fetch_staples(&settings, &tls))?;
-    let server = runtime.block_on(async { startup::prepare(settings, tls, source) })?;
+    let server = runtime.block_on(async { startup::prepare(settings, tls, source, Program::Embedded) })?;
     let outcome = runtime.block_on(async {
         let outcome = serve(&server, staplers, ready).await;
         shutdown::stop(&server).await;

@@ -26,6 +26,7 @@ use crate::error::StartError;
 use crate::process::ports;
 use crate::server::Server;
 use crate::system_api::{requests, stats};
+use crate::tools::migrate::{Program, Swap};
 use crate::{banner, monitor, reload};
 
 /// The bound ports of clients, which accept no connection yet.
@@ -57,11 +58,13 @@ pub(crate) fn prepare(
     settings: Settings,
     tls: LoadedTls,
     source: ConfigSource,
+    program: Program,
 ) -> Result<Arc<Server>, StartError> {
     let server = Server::new(settings.options, source)?;
     let broker = &server.broker;
     let handlers = requests::Handlers(Arc::downgrade(&server));
     let _already_set = broker.request_handlers.set(Box::new(handlers));
+    let _already_set = server.jetstream_host.store_check.set(Box::new(Swap(program)));
     reload::prepare_tls(broker, &tls);
     let config = ActiveConfig::new(broker.options.clone())
         .with_tls(Arc::new(tls.clients))

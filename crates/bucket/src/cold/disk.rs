@@ -2,12 +2,14 @@
 //! is read, so the folder may be damaged or deleted at any time. Methods that touch files block.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::{fs, io};
 
+use natterjack_files::private;
 use natterjack_store::{Disk as _, OsDisk, Seq};
 use parking_lot::Mutex;
 
@@ -83,9 +85,18 @@ pub(crate) struct Disk {
 
 /// Writes a file of the cache, which need not survive a crash.
 pub(super) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let written = fs::write(path, content).or_else(|_| {
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::write(path, content)
+    let write = || {
+        let mut options = private::options();
+        options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?
+            .write_all(content)
+    };
+    let written = write().or_else(|_| {
+        path.parent().map_or(Ok(()), private::create_dir_all)?;
+        write()
     });
     written.inspect_err(|_| drop(fs::remove_file(path)))
 }

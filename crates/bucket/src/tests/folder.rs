@@ -94,3 +94,26 @@ async fn a_tier_follows_reloads() {
     drop(server.tiers);
     assert_unavailable(tier.get("a", None).await);
 }
+
+#[tokio::test]
+async fn an_open_folder_is_closed_but_for_what_is_not_the_tiers() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use natterjack_store::disk::is_open_to_all;
+
+    let server = Server::with_folder();
+    server.tier.check(false).await.unwrap();
+    let key = "$G/S/0123456789abcdef/head";
+    server.tier.put(key, "x".into(), Condition::Always).await.unwrap();
+    let root = server.dir.path().join("bucket");
+    let (object, photos) = (root.join(key), root.join("photos"));
+    let own: Vec<_> = object.ancestors().take(4).collect();
+    assert!(!own.iter().any(|path| is_open_to_all(path)) && !is_open_to_all(&root));
+    fs::create_dir(&photos).unwrap();
+    for path in [&*root, &*photos].iter().chain(&own) {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    server.reload(|_| ());
+    until("closed objects", || !own.iter().any(|path| is_open_to_all(path))).await;
+    assert!(is_open_to_all(&root) && is_open_to_all(&photos));
+}

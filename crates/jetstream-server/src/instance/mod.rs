@@ -72,8 +72,7 @@ struct Background {
 impl JetStream {
     /// Whether JetStream runs in clustered mode.
     pub fn is_clustered(&self) -> bool {
-        let cluster = self.host.broker.cluster.get();
-        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.broker.extends_hub()
+        self.host.is_clustered()
     }
 
     /// This server's part in its cluster, once the meta state has been read.
@@ -141,8 +140,22 @@ impl JetStream {
         }
     }
 
+    /// The store's health. It also counts as full at the default of `max_file_store`, which stands for the disk's size.
     pub fn health(&self) -> Health {
-        self.store.health()
+        let is_at_default_limit = self.usage[0].used() > self.store_max()
+            && self
+                .host
+                .broker
+                .config
+                .load()
+                .options
+                .jetstream
+                .max_store_bytes
+                .is_none();
+        match self.store.health() {
+            Health::Ok if is_at_default_limit => Health::Full,
+            health => health,
+        }
     }
 
     pub fn journal_stats(&self) -> natterjack_store::JournalStats {

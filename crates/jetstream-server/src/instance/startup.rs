@@ -10,7 +10,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::sub::Sub;
 use natterjack_config::Sync;
 use natterjack_jetstream::Allowances;
-use natterjack_jetstream::meta::{Change, META_GROUP};
+use natterjack_jetstream::meta::{CLUSTER_GROUP, Change, META_GROUP};
 use natterjack_jetstream::usage::Usage;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::stream::Storage as ApiStorage;
@@ -51,14 +51,18 @@ impl JetStream {
             journal_files_max: storage::journal_files_max(folder),
             ..StoreOptions::default()
         };
-        let open = |folder: &Path| {
-            if unfinished::is_marked(folder) && !host.is_import.load(Ordering::Relaxed) {
-                return Err(DirectoryError::UnfinishedImport(folder.to_owned()));
+        let open = |folder: &Path| -> Result<_, DirectoryError> {
+            if let Some(check) = host.store_check.get() {
+                check.before_open(&host, folder)?;
             }
-            lock_and_open(folder, || {
+            let (lock, store) = lock_and_open(folder, || {
+                if unfinished::is_marked(folder) && !host.is_import.load(Ordering::Relaxed) {
+                    return Err(DirectoryError::UnfinishedImport(folder.to_owned()));
+                }
                 restore::remove_staging_files(folder);
-                Store::open(Arc::new(OsDisk), folder, &settings(folder))
-            })
+                Ok(Store::open(Arc::new(OsDisk), folder, &settings(folder)))
+            })?;
+            Ok((lock, store?))
         };
         let options = &host.broker.config.load_full().options;
         let named = options.storage().map(|base| Path::new(base).join("jetstream"));
@@ -183,6 +187,13 @@ impl JetStream {
             .catalog
             .read(|catalog| catalog.streams().cloned().collect::<Vec<_>>());
         let mut retained = vec![META_GROUP];
+        // A cluster member continues with its meta log after an import.
+        retained.extend(
+            self.host
+                .is_import
+                .load(Ordering::Relaxed)
+                .then_some(CLUSTER_GROUP),
+        );
         // Replicas are retained, but opened only once the meta group confirms that they are still assigned here.
         retained.extend(
             self.catalog

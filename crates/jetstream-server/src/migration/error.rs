@@ -14,7 +14,7 @@ pub enum NatsStoreError {
     /// The file with this name fails its checksum or cannot be decoded.
     #[error("{0} is damaged")]
     Damaged(&'static str),
-    #[error("it is encrypted, and no key fits: -c must name nats-server's configuration with its key")]
+    #[error("it is encrypted, and no key fits: the configuration (-c) must have nats-server's key")]
     NoKey,
     #[error("meta.inf cannot be decrypted")]
     UndecryptableMeta,
@@ -28,4 +28,14 @@ pub enum NatsStoreError {
     /// The stream's config has this name, which is not that of its folder.
     #[error("it is named {0:?} in meta.inf")]
     Misnamed(String),
+}
+
+impl NatsStoreError {
+    /// Whether the file may be intact, and another key or user could read it.
+    pub fn is_lack_of_access(&self) -> bool {
+        match self {
+            Self::Io(error) | Self::File { error, .. } => error.kind() == io::ErrorKind::PermissionDenied,
+            other => matches!(other, Self::NoKey),
+        }
+    }
 }

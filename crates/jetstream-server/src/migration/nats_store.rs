@@ -50,7 +50,7 @@ pub(super) fn subfolders(dir: &Path) -> Vec<PathBuf> {
     folders
 }
 
-fn name(path: &Path) -> String {
+pub(super) fn name(path: &Path) -> String {
     let name = path.file_name().map(OsStr::to_string_lossy);
     name.unwrap_or_default().into_owned()
 }
@@ -110,12 +110,27 @@ pub fn is_clustered(root: &Path) -> bool {
     raft_folder(root).is_some()
 }
 
+/// Whether nats-server has stored anything in `root`.
+pub(crate) fn has_accounts(root: &Path) -> bool {
+    is_clustered(root)
+        || subfolders(root)
+            .iter()
+            .any(|account| account.join("streams").is_dir())
+}
+
+/// The folders of an account's streams. nats-server puts a dot before the name of one that it is deleting.
+pub(super) fn stream_folders(account: &Path) -> Vec<PathBuf> {
+    let mut folders = subfolders(&account.join("streams"));
+    folders.retain(|folder| !name(folder).starts_with('.'));
+    folders
+}
+
 /// Finds all streams under `root`, and decrypts them with the keys in `options` where necessary.
 pub fn streams(root: &Path, options: &Options) -> Vec<StreamDir> {
     let mut found = Vec::new();
     for account in subfolders(root) {
         let keys = keys(options, &name(&account));
-        for folder in subfolders(&account.join("streams")) {
+        for folder in stream_folders(&account) {
             let stream = name(&folder);
             let meta = read_meta(&folder, &Checksums::of_stream(&stream), &keys, &stream);
             let meta =

@@ -2,8 +2,11 @@
 //! remove them. No server starts on a marked store.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::path::Path;
+
+use natterjack_store::OsDisk;
+use natterjack_store::disk::replace_file;
 
 const FILE: &str = "IMPORT-UNFINISHED";
 
@@ -14,11 +17,7 @@ pub fn is_marked(folder: &Path) -> bool {
 
 /// Marks the store in `folder` durably, for the import of `streams`, which are given by account and name.
 pub fn mark(folder: &Path, streams: &[(String, String)]) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
-    let mut file = File::create(folder.join(FILE))?;
-    file.write_all(&serde_json::to_vec(streams)?)?;
-    file.sync_all()?;
-    File::open(folder)?.sync_all()
+    replace_file(&OsDisk, &folder.join(FILE), &serde_json::to_vec(streams)?)
 }
 
 /// The streams of an import that has not finished. An incomplete list was written before any of them.

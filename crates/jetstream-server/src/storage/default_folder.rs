@@ -3,15 +3,17 @@
 //! That is `nats/jetstream` in the temporary directory, as for nats-server. If another server has it locked, this one
 //! takes `nats-<id>/jetstream`, where the id comes from its name or else its port. The lock file of the shared directory
 //! holds the id of its last user, so that servers find their own streams again in whichever order they restart.
+//! Anybody can create these names first, so a directory of another user is refused.
 
 use std::fs::File;
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use natterjack_config::Options;
 use natterjack_subject::names::name_hash;
 
-use super::{DirectoryError, LOCK_FILE};
+use super::{DirectoryError, LOCK_FILE, privacy};
 
 /// Maximum number of directories for servers with the same id, such as those that choose a free port.
 const SAME_ID_MAX: u32 = 1024;
@@ -25,14 +27,19 @@ pub(crate) fn open<T>(
     let id = server_id(options);
     let folder = |name: &str| temp.join(name).join("jetstream");
     let (shared, own) = (folder("nats"), folder(&format!("nats-{id}")));
-    let was_ours = std::fs::read(shared.join(LOCK_FILE)).is_ok_and(|last| last == id.as_bytes());
+    let was_ours = check_owner(&shared).is_ok()
+        && std::fs::read(shared.join(LOCK_FILE)).is_ok_and(|last| last == id.as_bytes());
     let first = (was_ours || !own.exists()).then(|| shared.clone());
     let numbered = (2..=SAME_ID_MAX).map(|number| folder(&format!("nats-{id}-{number}")));
     for candidate in first.into_iter().chain([own]).chain(numbered) {
+        check_owner(&candidate)?;
         let (mut lock, opened) = match open(&candidate) {
             Err(DirectoryError::InUse(_)) => continue,
             result => result?,
         };
+        // It may have been missing at the first check.
+        check_owner(&candidate)?;
+        privacy::close_own_folder(candidate.parent().unwrap_or(&candidate), &candidate);
         if candidate == shared {
             // Without the id, the order of the next starts decides.
             let _best_effort = lock.set_len(0).and_then(|()| lock.write_all(id.as_bytes()));
@@ -46,6 +53,19 @@ pub(crate) fn open<T>(
         return Ok((candidate, lock, opened));
     }
     Err(DirectoryError::InUse(shared))
+}
+
+/// Fails if `folder` or its parent is another user's, or a link that is or leads to another user's.
+fn check_owner(folder: &Path) -> Result<(), DirectoryError> {
+    let me = rustix::process::geteuid().as_raw();
+    for path in folder.parent().into_iter().chain([folder]) {
+        let found = [path.symlink_metadata(), path.metadata()].into_iter().flatten();
+        if let Some(owner) = found.map(|found| found.uid()).find(|owner| *owner != me) {
+            let path = path.to_owned();
+            return Err(DirectoryError::ForeignOwner { path, owner });
+        }
+    }
+    Ok(())
 }
 
 /// What tells this server from others on the machine and stays the same over restarts, as part of a file name.

@@ -22,6 +22,24 @@ pub enum DirectoryError {
     #[error("storage directory {} holds an import that has not finished: run the import again", .0.display())]
     UnfinishedImport(PathBuf),
     #[error(
+        "storage directory {} has streams of nats-server that are not imported. {reason}. To start without them, add \
+         --skip to the command. Run as the server's user: {command}",
+        .path.display()
+    )]
+    NotImported {
+        path: PathBuf,
+        reason: String,
+        command: String,
+    },
+    #[error("{0}; it may have streams of nats-server: let the server's user read it, or move it away")]
+    UnreadableAccount(io::Error),
+    #[error(
+        "the default storage directory {} belongs to another user (id {owner}), who could read or replace the streams: \
+         set store_dir",
+        .path.display()
+    )]
+    ForeignOwner { path: PathBuf, owner: u32 },
+    #[error(
         "storage directory {} is on a file system that cannot sync folders ({error}): messages could be lost there",
         .path.display()
     )]

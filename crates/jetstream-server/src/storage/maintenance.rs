@@ -92,7 +92,7 @@ async fn maintain(jetstream: &Weak<JetStream>) {
         crate::tier::make_room(&jetstream);
         let is_hung = jetstream.is_hung();
         if let Some(peers) = jetstream.host.peers() {
-            peers.set_disk_state(jetstream.health() == Health::Full, is_hung);
+            peers.set_disk_state(jetstream.store.health() == Health::Full, is_hung);
         }
         reporter.log_hang(is_hung);
         reporter.log_store_events(&jetstream);

@@ -52,6 +52,14 @@ impl fmt::Display for StreamName {
     }
 }
 
+/// The meta state in a checkpoint of the meta group; empty if there is none.
+pub(crate) fn registry(meta_checkpoint: &[u8]) -> Registry {
+    let state = AppliedState::decode(&meta_checkpoint.to_vec().into()).ok();
+    state
+        .and_then(|(state, _)| Registry::decode(&state))
+        .unwrap_or_default()
+}
+
 /// Name of the folder of log `id`.
 fn folder_name(id: GroupId) -> String {
     format!("{:08x}", id.0)
@@ -209,12 +217,9 @@ impl StoredNames {
         meta_checkpoint: &[u8],
     ) -> io::Result<Self> {
         let labels = fsck::labels(disk, root, encryption)?.into_iter();
-        let state = AppliedState::decode(&meta_checkpoint.to_vec().into()).ok();
         Ok(Self {
             catalog,
-            registry: state
-                .and_then(|(state, _)| Registry::decode(&state))
-                .unwrap_or_default(),
+            registry: registry(meta_checkpoint),
             labels: labels
                 .filter_map(|(folder, label)| Some((folder, StreamName::from_label(&label)?)))
                 .collect(),

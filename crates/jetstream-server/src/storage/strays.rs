@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::meta::{Assignment, Change, LocalEntry};
-use natterjack_jsapi::stream::Storage;
+use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_net::format::format_count;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_store::{GroupId, Stray};
@@ -23,7 +23,7 @@ use crate::instance::streams::stream_options;
 
 /// Why a stray stream cannot be adopted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StrayError {
+pub(crate) enum StrayError {
     #[error("its stream is unknown")]
     UnknownStream,
     #[error("the account of stream {0:?} is unknown")]
@@ -181,36 +181,31 @@ impl JetStream {
 
 /// Finds the name or subject conflict that prevents adding a stream to the account, if there is one.
 fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<StrayError> {
-    let config = &assignment.config;
-    for other in account.all_streams() {
-        if other.name == config.name {
-            return Some(StrayError::NameTaken(config.name.clone()));
-        }
-        let other_config = other.config();
-        let subjects = config.subjects.iter();
-        let mut pairs = subjects.flat_map(|subject| {
-            other_config
-                .subjects
-                .iter()
-                .map(move |other_subject| (subject, other_subject))
-        });
-        if let Some((subject, _)) =
-            pairs.find(|(subject, other_subject)| collides(subject.as_bytes(), other_subject.as_bytes()))
-        {
-            return Some(StrayError::SubjectTaken {
-                subject: subject.clone(),
-                stream: config.name.clone(),
-                other: other.name.clone(),
-            });
-        }
+    let others = account.all_streams();
+    others
+        .iter()
+        .find_map(|other| conflict(&assignment.config, &other.config()))
+}
+
+/// Why two streams cannot be in one account, if they cannot.
+pub(crate) fn conflict(config: &StreamConfig, other: &StreamConfig) -> Option<StrayError> {
+    if other.name == config.name {
+        return Some(StrayError::NameTaken(config.name.clone()));
     }
-    None
+    let is_taken = |subject: &&String| {
+        let mut others = other.subjects.iter();
+        others.any(|other| collides(subject.as_bytes(), other.as_bytes()))
+    };
+    Some(StrayError::SubjectTaken {
+        subject: config.subjects.iter().find(is_taken)?.clone(),
+        stream: config.name.clone(),
+        other: other.name.clone(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use natterjack_jsapi::GoTime;
-    use natterjack_jsapi::stream::StreamConfig;
 
     use super::*;
 

@@ -85,3 +85,32 @@ fn a_failed_start_names_its_cause_and_releases_the_store() {
         "{error}"
     );
 }
+
+#[tokio::test]
+async fn the_streams_of_nats_server_are_imported_and_damaged_ones_prevent_the_start() {
+    let (first, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = EmbeddedServer::builder().jetstream(first.path()).start().unwrap();
+    let js = jetstream(&server).await;
+    let config = StreamConfig {
+        name: "S".into(),
+        ..Default::default()
+    };
+    js.create_stream(&config).await.unwrap();
+    js.publish("S", "text").await.unwrap();
+    server.shutdown();
+    let [from, to] = [&first, &store].map(|dir| dir.path().display().to_string());
+    let export = move || crate::tools::migrate::command(&["export".into(), from, "--to".into(), to]);
+    std::thread::spawn(export).join().unwrap();
+
+    let builder = EmbeddedServer::builder().jetstream(store.path());
+    let damaged = store.path().join("jetstream/$G/streams/DAMAGED");
+    std::fs::create_dir(&damaged).unwrap();
+    let error = builder.clone().start().unwrap_err().to_string();
+    assert!(error.contains(": natterjack-server import /"), "{error}");
+    std::fs::remove_dir(damaged).unwrap();
+    let server = builder.start().unwrap();
+    assert_eq!(
+        jetstream(&server).await.publish("S", "text").await.unwrap().seq,
+        2
+    );
+}

@@ -1,4 +1,5 @@
-//! The PID file and the ports file.
+//! The PID file and the ports file. They hold no secret, and supervisors that run as other users read them, so their
+//! mode follows the umask.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ pub(crate) enum WriteError {
 
 /// Writes the process id, without a newline, since some readers do not trim it.
 pub(crate) fn write_pid(path: &str) -> Result<(), WriteError> {
+    // Not private: other users' scripts read it.
     std::fs::write(path, std::process::id().to_string()).map_err(|error| WriteError::Pid(path.into(), error))
 }
 
@@ -79,7 +81,8 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), WriteErro
         };
         ports.insert("leafnodes".into(), vec![format!("{scheme}://{address}")].into());
     }
-    // Written atomically, so that programs that wait for the file never see partial content.
+    // Written atomically, so that programs that wait for the file never see partial content. Not private,
+    // since they may run as other users.
     let temp_path = path.with_extension("ports.new");
     std::fs::write(&temp_path, serde_json::Value::Object(ports).to_string())
         .and_then(|()| std::fs::rename(&temp_path, &path))

@@ -18,6 +18,7 @@ use crate::command_line::fail;
 use crate::configuration::ConfigSource;
 use crate::error::StartError;
 use crate::server::Server;
+use crate::tools::migrate::Program;
 use crate::{reload, startup};
 
 /// How the server stopped.
@@ -78,7 +79,7 @@ async fn serve(
     source: ConfigSource,
 ) -> Result<Exit, StartError> {
     let mut signals = Signals::new()?;
-    let server = startup::prepare(settings, tls, source)?;
+    let server = startup::prepare(settings, tls, source, Program::Binary)?;
     signals.stop_on(Arc::clone(&server.broker.shutdown_requested));
     let starting = Arc::clone(&server);
     let mut starting = tokio::task::spawn_blocking(move || startup::recover(&starting));

@@ -7,6 +7,8 @@ use natterjack_net::platform::platform;
 
 /// The server accepts clients.
 pub(crate) const READY: &str = "READY=1";
+/// The start makes progress, and may take ten more minutes.
+pub(crate) const STILL_STARTING: &str = "EXTEND_TIMEOUT_USEC=600000000";
 /// The server is shutting down.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 

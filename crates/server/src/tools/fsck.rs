@@ -121,15 +121,35 @@ pub(crate) fn is_in_use(root: &Path) -> bool {
     lock.is_some_and(|file| file.try_lock().is_err())
 }
 
-/// Returns the catalog, and a description of each stream folder that the catalog does not list.
-pub(crate) fn read_catalog(
-    disk: &Arc<dyn Disk>,
-    root: &Path,
-    encryption: Option<&Encryption>,
-) -> io::Result<(Meta, Vec<String>)> {
-    let scan = CatalogScan::read(disk, root, encryption)?;
-    let strays = describe_strays(disk, root, encryption, &scan)?;
-    Ok((scan.catalog, strays))
+/// The streams that a store has, as read without opening it.
+#[derive(Default)]
+pub(crate) struct StoreContents {
+    pub(crate) catalog: Meta,
+    /// A description of each stream folder that the catalog does not list.
+    pub(crate) strays: Vec<String>,
+    /// The last checkpoint of the meta group; empty in the store of a standalone server.
+    pub(crate) meta_checkpoint: Vec<u8>,
+}
+
+impl StoreContents {
+    /// Whether the store is that of a cluster member.
+    pub(crate) fn is_member(&self) -> bool {
+        !self.meta_checkpoint.is_empty() || self.catalog.replicas().next().is_some()
+    }
+
+    /// Reads the store in `root`, which is empty if it does not exist yet.
+    pub(crate) fn read(root: &Path, encryption: Option<&Encryption>) -> io::Result<Self> {
+        if !root.join("journal").is_dir() {
+            return Ok(Self::default());
+        }
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+        let scan = CatalogScan::read(&disk, root, encryption)?;
+        Ok(Self {
+            strays: describe_strays(&disk, root, encryption, &scan)?,
+            catalog: scan.catalog,
+            meta_checkpoint: scan.meta_checkpoint,
+        })
+    }
 }
 
 /// Sequence range and number of one stream's messages in the journal.
@@ -300,7 +320,7 @@ fn export_messages(
     path: &Path,
 ) -> io::Result<u64> {
     let names = CatalogScan::read(disk, root, encryption)?.names(disk, root, encryption)?;
-    let mut out = BufWriter::new(File::create_new(path)?);
+    let mut out = BufWriter::new(natterjack_files::private::create_new(path)?);
     let (mut streams, mut count) = (BTreeMap::new(), 0);
     fsck::export(disk, root, encryption, &mut |item: &Exported<'_>| {
         if let Content::Message(record) = item.content {

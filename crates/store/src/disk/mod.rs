@@ -5,6 +5,7 @@ mod crash;
 pub(crate) mod direct;
 mod os;
 mod platform;
+mod private;
 pub mod sim;
 mod staging;
 mod state;
@@ -22,6 +23,8 @@ pub use os::OsDisk;
 pub(crate) use os::is_near_map_limit;
 pub use platform::is_portable;
 pub(crate) use platform::platform;
+#[doc(hidden)]
+pub use private::{close_tree, is_open_to_all};
 pub use staging::HugePages;
 
 /// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.

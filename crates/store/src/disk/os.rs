@@ -1,6 +1,6 @@
 //! [`Disk`] on the operating system's file system.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use natterjack_files::private;
 use parking_lot::Mutex;
 
 use super::stored::named;
@@ -36,7 +37,7 @@ fn name_if_misplaced(path: &Path, error: io::Error) -> io::Error {
 
 impl Disk for OsDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path).map_err(|error| name_if_misplaced(path, error))
+        private::create_dir_all(path).map_err(|error| name_if_misplaced(path, error))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -50,7 +51,7 @@ impl Disk for OsDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new()
+        let file = private::options()
             .read(true)
             .write(true)
             .create(true)
@@ -61,7 +62,7 @@ impl Disk for OsDisk {
 
     fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(OsFile::new(
-            OpenOptions::new().read(true).write(true).open(path)?,
+            private::options().read(true).write(true).open(path)?,
         )))
     }
 

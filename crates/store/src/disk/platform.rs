@@ -147,14 +147,14 @@ mod linux {
 
         fn readahead_bytes(&self, device: u64) -> Option<usize> {
             let folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-            let read = |disk| std::fs::read_to_string(format!("{folder}/{disk}/queue/read_ahead_kb"));
+            let read = |disk| natterjack_files::read_text(format!("{folder}/{disk}/queue/read_ahead_kb"));
             // A partition has the setting of its disk.
             let text = read(".").or_else(|_| read("..")).ok()?;
             text.trim().parse::<usize>().ok()?.checked_mul(1024)
         }
 
         fn mappings_max(&self) -> usize {
-            let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+            let text = natterjack_files::read_text("/proc/sys/vm/max_map_count").unwrap_or_default();
             text.trim().parse().unwrap_or(MAPPINGS_MAX)
         }
 
@@ -163,7 +163,7 @@ mod linux {
         }
 
         fn huge_pages(&self) -> HugePages {
-            let text = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+            let text = natterjack_files::read_text("/sys/kernel/mm/transparent_hugepage/enabled");
             match text.unwrap_or_default() {
                 text if text.contains("[always]") => HugePages::Always,
                 text if text.contains("[madvise]") => HugePages::OnRequest,

@@ -28,7 +28,7 @@ pub(super) async fn import(from: &[&Path], to: &Path) -> Outcome<Finished> {
     finish(&server_binary()?, &args).await
 }
 
-async fn ask(server: &Server, call: &str, request: Value) -> Outcome<Value> {
+pub(super) async fn ask(server: &Server, call: &str, request: Value) -> Outcome<Value> {
     let body = if request.is_null() {
         String::new()
     } else {
@@ -43,7 +43,7 @@ async fn ask(server: &Server, call: &str, request: Value) -> Outcome<Value> {
 }
 
 /// Creates a stream on three nats-servers, whose leader places none on a member until it has that member's statistics.
-async fn create_replicated(server: &Server, name: &str, mut config: Value) -> Outcome {
+pub(super) async fn create_replicated(server: &Server, name: &str, mut config: Value) -> Outcome {
     (config["name"], config["num_replicas"]) = (name.into(), 3.into());
     let call = format!("STREAM.CREATE.{name}");
     patient::until_accepted(&call, || ask(server, &call, config.clone()))
@@ -152,7 +152,7 @@ fn a_stale_replica_of_2_15_brings_nothing_back() -> Outcome {
 }
 
 /// Writes a store of nats-server with `count` streams of five messages to `to`.
-async fn exported(count: usize, to: &Path) -> Outcome {
+pub(super) async fn exported(count: usize, to: &Path) -> Outcome {
     let store = tempfile::tempdir()?;
     let mut server = launch(None, store.path()).await?;
     for name in (0..count).map(|n| format!("S{n}")) {

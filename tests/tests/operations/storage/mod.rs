@@ -10,4 +10,6 @@ mod many_streams;
 mod moving;
 mod out_of_space;
 mod panics;
+mod private;
 mod recovery;
+mod swap;

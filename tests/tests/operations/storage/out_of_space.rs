@@ -18,6 +18,8 @@ use tempfile::TempDir;
 
 /// Sizes of the file systems: several segments with the journal, and hardly more than a file of the journal.
 const SIZES: [&str; 2] = ["96m", "24m"];
+/// Stands for ramfs, which has no size.
+const SIZELESS: &str = "none";
 /// Messages that take about half of a file system of 160 MiB.
 const HALF: usize = 1_200;
 /// Messages taken again after a purge.
@@ -31,7 +33,12 @@ const SOON: Duration = Duration::from_secs(10);
 
 /// Mounts a file system of `size` on `folder`.
 fn mount(size: &str, folder: &Path) -> String {
-    format!("mount -t tmpfs -o size={size} none {}", folder.display())
+    let kind = if size == SIZELESS {
+        "ramfs".to_owned()
+    } else {
+        format!("tmpfs -o size={size}")
+    };
+    format!("mount -t {kind} none {}", folder.display())
 }
 
 /// A small file system that only the servers see that are started in it. It goes with this value.
@@ -228,5 +235,53 @@ fn a_full_disk_is_told_of_and_nothing_is_lost() -> Outcome {
             test(dir.path(), size, &folder).await?;
         }
         half_full(dir.path(), &folder).await
+    })
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn on_ramfs_the_default_limit_follows_the_memory_and_health_tells_when_it_is_reached() -> Outcome {
+    run_within(LIMIT, async {
+        let (dir, folder) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let disk = Disk::make(SIZELESS, folder.path())?;
+        let server = Server::launch(Options {
+            executable: Some(disk.wrapper(dir.path())?),
+            config: Some(format!(
+                "http: \"127.0.0.1:-1\"\njetstream {{ store_dir: {:?} }}",
+                folder.path()
+            )),
+            prelude: Some("export GOMEMLIMIT=40MiB".into()),
+            bare: true,
+            ..Options::default()
+        })
+        .await?;
+        let client = server.client().await?;
+        api(&client, "STREAM.CREATE.FILE", r#"{"name":"FILE"}"#).await?;
+        let mut stored = 0;
+        while publish(&client).await? == 0 {
+            stored += MESSAGE_BYTES;
+            assert!(stored < 21 << 20);
+        }
+        assert!(stored > 19 << 20, "{stored}");
+        assert!(server.page("/healthz").await?.contains("storage is full"));
+        api(&client, "STREAM.PURGE.FILE", "").await?;
+        natterjack_tests::healthy(&server).await
+    })
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn nats_servers_streams_are_not_imported_without_room() -> Outcome {
+    run_within(LIMIT, async {
+        let (dir, folder) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let disk = Disk::make("6m", folder.path())?;
+        let inside = PathBuf::from(format!("/proc/{}/root{}", disk.0.id(), folder.path().display()));
+        super::import::exported(1, &inside).await?;
+        let store = folder.path().display().to_string();
+        let args = ["-a", "127.0.0.1", "-p", "-1", "-js", "-sd", &store];
+        let refused = natterjack_tests::finish(&disk.wrapper(dir.path())?, &args).await?;
+        assert!(refused.stderr.contains("make room first"), "{refused:?}");
+        assert!(!inside.join("jetstream/journal").exists());
+        Ok(())
     })
 }

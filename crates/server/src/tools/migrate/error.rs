@@ -30,6 +30,13 @@ pub(super) enum MigrateError {
     /// Holds one line for each stream that JetStream would refuse.
     #[error("nothing was imported\n{}", .0.join("\n"))]
     Refused(Vec<String>),
+    #[error("--skip and --replace need a source that is the target directory")]
+    NotInPlace,
+    /// Holds a stream's name, and the key or permission that is lacking.
+    #[error("stream '{0}': {1}")]
+    NoAccess(String, String),
+    #[error("the server is stopping")]
+    Stopped,
     #[error(transparent)]
     JetStream(Cause),
     #[error(transparent)]

@@ -2,23 +2,23 @@
 //! indexes when it starts.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use natterjack_config::options::Options;
+use natterjack_files::private;
 use natterjack_jetstream::filestore::{BlockWriter, Checksums, Message};
 use natterjack_jetstream_server::JetStream;
-use natterjack_jetstream_server::migration::StoredStream;
+use natterjack_jetstream_server::migration::{StoredStream, imported};
 use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;
 use natterjack_net::platform::platform;
 use tokio::task::spawn_blocking;
 
 use super::{
-    Args, MigrateError, Report, display_name, new_host, plural, read_catalog, replicas_notice, start_host,
-    store_dir,
+    Args, MigrateError, Report, display_name, is_same_folder, new_host, plural, read_catalog,
+    replicas_notice, start_host, store_dir,
 };
 
 /// Bounds of the block size. nats-server frees disk space in whole blocks.
@@ -56,6 +56,12 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
         }
         host.shut_down().await;
     }
+    if is_same_folder(&from.join("jetstream"), &to) {
+        // The store has these streams, so its server may start beside them.
+        let mut written = imported::scan(&to)?;
+        written.retain(|key, _| export.written.contains(key));
+        imported::add(&to, written)?;
+    }
     Ok(export.finish())
 }
 
@@ -74,7 +80,7 @@ fn check_no_conflict<'a>(
 /// An export in progress.
 struct Export<'a> {
     to: &'a Path,
-    streams: u64,
+    written: BTreeSet<imported::Key>,
     messages: u64,
     report: Report,
 }
@@ -83,7 +89,7 @@ impl<'a> Export<'a> {
     fn new(to: &'a Path) -> Self {
         Self {
             to,
-            streams: 0,
+            written: BTreeSet::new(),
             messages: 0,
             report: Report::default(),
         }
@@ -178,6 +184,7 @@ impl<'a> Export<'a> {
     async fn write(&mut self, account: &str, stored: StoredStream, suffix: &str) -> bool {
         let folder = stream_path(self.to, account, &stored.meta.config.name);
         let title = display_name(account, &stored.meta.config.name);
+        let key = (account.to_owned(), stored.meta.config.name.clone());
         let consumers = stored.consumers.len() as u64;
         let written = spawn_blocking(move || write(&folder, &stored)).await;
         let written = match written.map_err(io::Error::other).flatten() {
@@ -188,7 +195,7 @@ impl<'a> Export<'a> {
                 return false;
             }
         };
-        self.streams += 1;
+        self.written.insert(key);
         self.messages += written.messages;
         let (message_count, consumers) = (plural(written.messages, "message"), plural(consumers, "consumer"));
         self.report
@@ -198,7 +205,10 @@ impl<'a> Export<'a> {
     }
 
     fn finish(self) -> Report {
-        let (messages, streams) = (plural(self.messages, "message"), plural(self.streams, "stream"));
+        let (messages, streams) = (
+            plural(self.messages, "message"),
+            plural(self.written.len() as u64, "stream"),
+        );
         self.report.line(format_args!("{messages} of {streams} exported"));
         self.report
             .line(format_args!("They are in {}", self.to.display()));
@@ -218,7 +228,7 @@ struct WriteSummary {
 }
 
 fn write_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+    let mut file = private::create_new(path)?;
     file.write_all(content)?;
     file.sync_all()
 }
@@ -242,8 +252,8 @@ fn write(folder: &Path, stored: &StoredStream) -> io::Result<WriteSummary> {
         .snapshot
         .try_scan(first, &mut |_, _| ControlFlow::Break(()));
     probed.map_err(|cold| offloaded(cold.seq.0))?;
-    fs::create_dir_all(folder.join("msgs"))?;
-    fs::create_dir_all(folder.join("obs"))?;
+    private::create_dir_all(folder.join("msgs"))?;
+    private::create_dir_all(folder.join("obs"))?;
     let written = write_messages(folder, stored)?;
     let stream = &stored.meta.config.name;
     for (meta, state) in stored
@@ -252,7 +262,7 @@ fn write(folder: &Path, stored: &StoredStream) -> io::Result<WriteSummary> {
         .filter(|(meta, _)| !meta.config.mem_storage)
     {
         let folder = folder.join("obs").join(&meta.name);
-        fs::create_dir(&folder)?;
+        private::create_dir(&folder)?;
         write_file(&folder.join("o.dat"), &state.write())?;
         write_meta(
             &folder,

@@ -1,18 +1,19 @@
 //! The `import` command: copies the streams of a stopped nats-server, or of a whole cluster, into a Natterjack store.
 //! If any stream conflicts with an existing one, nothing is imported. Until it has ended, the store is marked as
-//! [unfinished].
+//! [unfinished]. An import into the directory that it reads also keeps the list of [imported] streams.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use natterjack_config::options::Options;
 use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_jetstream_server::migration::imported::{self, Digests, Key};
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::{ImportItem, admit_consumers, messages, unfinished};
-use natterjack_jetstream_server::{JetStream, JsAccount};
+use natterjack_jetstream_server::{JetStream, JsAccount, storage};
 use natterjack_jsapi::stream::Retention;
 use natterjack_net::platform::platform;
 use tokio::sync::mpsc;
@@ -21,88 +22,249 @@ use tokio::task::spawn_blocking;
 use super::cluster::Cluster;
 use super::copies::{self, Chosen};
 use super::{
-    Args, MigrateError, Report, display_name, new_host, plural, read_catalog, replicas_notice, start_host,
-    store_dir,
+    MigrateError, Output, Report, display_name, is_same_folder, new_host, plural, read_catalog,
+    replicas_notice, start_host,
 };
-use crate::command_line::print_stderr;
+use crate::tools::fsck::{self, StoreContents};
 
+const SKIPPED: &str = "Nothing was imported, and a server now starts beside these files";
 const READ_AHEAD_BLOCKS: usize = 2;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Why the reading of a stream ends when the store has refused it. The store's error is reported instead.
 const REFUSED: &str = "it was refused";
 
-pub(super) async fn run(args: &Args, options: Options) -> Result<Report, MigrateError> {
-    let roots: Vec<PathBuf> = [&args.from]
-        .into_iter()
-        .chain(&args.more_sources)
-        .map(|dir| nats_store::root(dir))
-        .collect();
-    let (found, folders) = find_streams(&roots, &options)?;
-    let before: Vec<_> = folders
-        .iter()
-        .map(|folder| nats_store::fingerprint(folder))
-        .collect();
-    let to = store_dir(&args.to);
-    let catalog = read_catalog(&to, &options)?;
-    let mut report = Report::default();
-    let cluster = Cluster::read(&roots, &options, &mut report);
-    let chosen = copies::choose(found, &cluster, &mut report);
+/// What an import does about conflicts and damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Refuses conflicts, and imports what is not damaged.
+    Add,
+    /// Sets the store's conflicting streams aside, or the whole store of a cluster member.
+    Replace,
+    /// Imports nothing, and lets a server start beside the streams.
+    Skip,
+    /// Leaves nothing in the store if anything would be missing.
+    AllOrNothing,
+}
+
+#[derive(Debug)]
+pub(super) struct Import {
+    /// nats-server's storage directories.
+    pub(super) roots: Vec<PathBuf>,
+    /// The new `store_dir`.
+    pub(super) to: PathBuf,
+    pub(super) mode: Mode,
+    pub(super) keeps_replicas: bool,
+}
+
+/// nats-server's streams in the directory that is imported into, before they are read.
+struct InPlace {
+    digests: Digests,
+    pending: BTreeSet<Key>,
+}
+
+/// What the import has found in its sources.
+struct Sources {
+    cluster: Cluster,
+    in_place: Option<InPlace>,
+    /// The folders of the accounts.
+    folders: BTreeSet<PathBuf>,
+    fingerprints: Vec<Fingerprint>,
+}
+
+type Fingerprint = Vec<(PathBuf, u64, Option<SystemTime>)>;
+
+fn fingerprints(accounts: &BTreeSet<PathBuf>) -> Vec<Fingerprint> {
+    let of_account = |folder: &PathBuf| nats_store::fingerprint(&folder.join("streams"));
+    accounts.iter().map(of_account).collect()
+}
+
+/// Runs the import, unless it is interrupted by `stopping`.
+pub(super) async fn run(
+    import: &Import,
+    options: Options,
+    mut report: Report,
+    stopping: impl Future<Output = ()>,
+) -> Result<Report, MigrateError> {
+    let store = import.store();
+    if matches!(import.mode, Mode::Skip | Mode::Replace) && !import.is_in_place() {
+        return Err(MigrateError::NotInPlace);
+    }
+    if fsck::is_in_use(&store) {
+        return Err(MigrateError::Locked(store));
+    }
+    if import.mode == Mode::Skip && !unfinished::is_marked(&store) {
+        imported::add(&store, imported::scan(&store)?)?;
+        report.line(SKIPPED);
+        return Ok(report);
+    }
+    // One member cannot replace a stream of its cluster, so the cluster begins anew.
+    let replaces_store = import.mode == Mode::Replace
+        && StoreContents::read(&store, storage::encryption(&options).as_ref())?.is_member();
+    let (sources, chosen) = import.read_sources(&options, replaces_store, &mut report)?;
+    if replaces_store {
+        let aside = imported::set_store_aside(&store)?;
+        report.line(format_args!(
+            "This member's store is set aside in {}",
+            aside.display()
+        ));
+    }
+    let catalog = read_catalog(&import.to, &options)?;
     let existing = catalog.streams().map(|assignment| assignment.account.clone());
-    let accounts: BTreeSet<_> = chosen
-        .iter()
-        .map(|chosen| chosen.best.account.clone())
-        .chain(existing)
-        .collect();
-    let host = new_host(&to, options, accounts.into_iter().collect())?;
+    let accounts = chosen.iter().map(|chosen| chosen.best.account.clone());
+    let accounts: BTreeSet<_> = accounts.chain(existing).collect();
+    let host = new_host(&import.to, options, accounts.into_iter().collect())?;
     host.is_import.store(true, Ordering::Relaxed);
-    let host = start_host(host).await?;
-    let (store, keeps_replicas) = (to.join("jetstream"), roots.len() > 1);
-    let result = async {
-        let jetstream = host
-            .jetstream()
-            .ok_or_else(|| MigrateError::jetstream("JetStream is off"))?;
-        remove_interrupted(&jetstream, &store).await?;
-        let plans = plan_all(&jetstream, chosen, &mut report)?;
+    let written = async {
+        let jetstream = start_host(Arc::clone(&host)).await?.jetstream();
+        let jetstream = jetstream.ok_or_else(|| MigrateError::jetstream("JetStream is off"))?;
+        tokio::select! {
+            written = import.write(&jetstream, &sources, chosen, &mut report) => written,
+            () = stopping => Err(MigrateError::Stopped),
+        }
+    };
+    let written = Box::pin(written).await;
+    host.shut_down().await;
+    let finished = written.and_then(|()| import.finish(sources, &report));
+    // A server opens the store next, in this process.
+    host.release();
+    host.broker.release();
+    finished.map(|()| report)
+}
+
+impl Import {
+    fn store(&self) -> PathBuf {
+        self.to.join("jetstream")
+    }
+
+    fn is_in_place(&self) -> bool {
+        self.roots.iter().any(|root| is_same_folder(root, &self.store()))
+    }
+
+    fn is_abandoned(&self, report: &Report) -> bool {
+        self.mode == Mode::AllOrNothing && report.first_damage.is_some()
+    }
+
+    /// Finds the streams, and chooses the copies to import.
+    fn read_sources(
+        &self,
+        options: &Options,
+        replaces_store: bool,
+        report: &mut Report,
+    ) -> Result<(Sources, Vec<Chosen>), MigrateError> {
+        let store = self.store();
+        let in_place = if self.is_in_place() {
+            let digests = imported::scan(&store)?;
+            let pending = imported::pending(&store, &digests)?;
+            Some(InPlace { digests, pending })
+        } else {
+            None
+        };
+        let roots = if self.mode == Mode::Skip {
+            &[]
+        } else {
+            &self.roots[..]
+        };
+        let (found, folders) = find_streams(roots, options, in_place.is_some())?;
+        let fingerprints = fingerprints(&folders);
+        let cluster = Cluster::read(roots, options, report);
+        let mut chosen = copies::choose(found, &cluster, report);
+        if let Some(InPlace { pending, .. }) = &in_place {
+            // The others may have been changed or deleted since their import.
+            if roots.len() == 1 && !pending.is_empty() && !replaces_store {
+                chosen.retain(|chosen| pending.contains(&(chosen.best.account.clone(), chosen.best.name())));
+            }
+            // Leaving such a stream out would list it as imported.
+            for copy in chosen.iter().map(|chosen| &chosen.best) {
+                if let Some(why) = copy.meta.as_ref().err().filter(|why| why.is_lack_of_access()) {
+                    let name = display_name(&copy.account, &copy.name());
+                    return Err(MigrateError::NoAccess(name, why.to_string()));
+                }
+            }
+        }
+        let sources = Sources {
+            cluster,
+            in_place,
+            folders,
+            fingerprints,
+        };
+        Ok((sources, chosen))
+    }
+
+    /// Writes the streams, and leaves the store marked.
+    async fn write(
+        &self,
+        jetstream: &JetStream,
+        sources: &Sources,
+        chosen: Vec<Chosen>,
+        report: &mut Report,
+    ) -> Result<(), MigrateError> {
+        let store = self.store();
+        if unfinished::is_marked(&store) {
+            report
+                .output
+                .progress("Removing the streams of an interrupted import");
+            remove_unfinished(jetstream, &store).await?;
+        }
+        if self.mode == Mode::Replace {
+            set_aside_conflicts(jetstream, &chosen, report).await?;
+        }
+        let plans = plan_all(jetstream, chosen, report)?;
         let names = plans
             .iter()
             .map(|plan| (plan.chosen.best.account.clone(), plan.meta.config.name.clone()));
         unfinished::mark(&store, &names.collect::<Vec<_>>())?;
-        import_all(plans, &cluster, keeps_replicas, &mut report).await;
-        Ok::<_, MigrateError>(())
-    };
-    let result = result.await;
-    host.shut_down().await;
-    result?;
-    if report.is_unfinished {
-        report.line(
-            "The new store has refused a stream. No server starts on it until the import has been run again",
-        );
-        return Ok(report);
+        if !self.is_abandoned(report) {
+            import_all(plans, &sources.cluster, self.keeps_replicas, report).await;
+        }
+        if sources.fingerprints != fingerprints(&sources.folders) {
+            report.damage(match sources.in_place {
+                Some(_) => "the files changed while they were read: stop nats-server and import again",
+                None => "the files changed while they were read: stop nats-server and import again into another folder",
+            });
+        }
+        if self.is_abandoned(report) {
+            // This also gives nats-server its disk space back.
+            report.line("The import is incomplete, and is undone");
+            remove_unfinished(jetstream, &store).await?;
+        }
+        Ok(())
     }
-    unfinished::unmark(&store)?;
-    let after: Vec<_> = folders
-        .iter()
-        .map(|folder| nats_store::fingerprint(folder))
-        .collect();
-    if before != after {
-        report.damage(
-            "the files changed while they were read: stop nats-server and import again into another folder",
-        );
+
+    /// Removes the mark once the store is closed, unless the import must be repeated.
+    fn finish(&self, sources: Sources, report: &Report) -> Result<(), MigrateError> {
+        let store = self.store();
+        if self.is_abandoned(report) {
+            // The list, even if empty, tells the next start that the deleted streams were not the server's own.
+            imported::add(&store, Digests::new())?;
+            return Ok(unfinished::unmark(&store)?);
+        }
+        if report.is_unfinished {
+            report.line("The new store has refused a stream. No server starts on it until the import has been run again");
+            return Ok(());
+        }
+        if let Some(in_place) = sources.in_place {
+            imported::add(&store, in_place.digests)?;
+        }
+        unfinished::unmark(&store)?;
+        report.line(match self.mode {
+            Mode::Skip => SKIPPED.to_owned(),
+            _ => format!("They are in {}", store.display()),
+        });
+        Ok(())
     }
-    report.line(format_args!("They are in {}", store.display()));
-    Ok(report)
 }
 
 /// Returns the streams under `roots`, and the folders of their accounts.
 fn find_streams(
     roots: &[PathBuf],
     options: &Options,
+    is_in_place: bool,
 ) -> Result<(Vec<StreamDir>, BTreeSet<PathBuf>), MigrateError> {
     let (mut found, mut folders) = (Vec::new(), BTreeSet::new());
     for root in roots {
         let streams = nats_store::streams(root, options);
         // A cluster member may have no replicas, but a mistyped path must not go unnoticed.
-        if streams.is_empty() && (roots.len() == 1 || !nats_store::is_clustered(root)) {
+        if streams.is_empty() && ((roots.len() == 1 && !is_in_place) || !nats_store::is_clustered(root)) {
             return Err(MigrateError::NoStreams(root.clone(), "nats-server"));
         }
         for stream in &streams {
@@ -118,17 +280,43 @@ fn find_streams(
     Ok((found, folders))
 }
 
-/// Deletes the streams of an interrupted import. No server has run on the store since.
-async fn remove_interrupted(jetstream: &JetStream, store: &Path) -> Result<(), MigrateError> {
-    if unfinished::is_marked(store) {
-        print_stderr("Removing the streams of an interrupted import");
-    }
+/// Deletes the streams that the store's mark lists. No server has run on the store since.
+async fn remove_unfinished(jetstream: &JetStream, store: &Path) -> Result<(), MigrateError> {
     for (account, name) in unfinished::streams(store)? {
         if let Some(account) = jetstream.account(&account) {
             account
                 .delete_imported(&name)
                 .await
                 .map_err(MigrateError::jetstream)?;
+        }
+    }
+    Ok(())
+}
+
+async fn set_aside_conflicts(
+    jetstream: &JetStream,
+    chosen: &[Chosen],
+    report: &Report,
+) -> Result<(), MigrateError> {
+    for copy in chosen.iter().map(|chosen| &chosen.best) {
+        let (Some(account), Ok(meta)) = (jetstream.account(&copy.account), &copy.meta) else {
+            continue;
+        };
+        for stream in account.streams_in_the_way_of(&meta.config) {
+            let folder = account
+                .set_aside(&stream)
+                .await
+                .map_err(MigrateError::jetstream)?;
+            let title = display_name(&copy.account, &stream.name);
+            report.line(folder.map_or_else(
+                || format!("The store's empty stream {title} is removed"),
+                |folder| {
+                    let folder = folder.display();
+                    format!(
+                        "The store's stream {title} is set aside in {folder}, where `fsck --export` reads it"
+                    )
+                },
+            ));
         }
     }
     Ok(())
@@ -201,7 +389,10 @@ async fn import_all(plans: Vec<ImportPlan>, cluster: &Cluster, keeps_replicas: b
             // The cluster creates the other replicas once it runs.
             stream.meta.config.num_replicas = stream.replicas.max(1);
         }
-        let progress = Progress::new(format!("Importing {} ({at} of {count})", stream.title));
+        let progress = Progress::new(
+            format!("Importing {} ({at} of {count})", stream.title),
+            report.output,
+        );
         if let Some(imported) = import_stream(stream, cluster, progress, report).await {
             streams += 1;
             messages += imported;
@@ -217,14 +408,16 @@ async fn import_all(plans: Vec<ImportPlan>, cluster: &Cluster, keeps_replicas: b
 /// Tells how far the import of a large stream has come.
 struct Progress {
     title: String,
+    output: Output,
     messages: u64,
     told: Instant,
 }
 
 impl Progress {
-    fn new(title: String) -> Self {
+    fn new(title: String, output: Output) -> Self {
         Self {
             title,
+            output,
             messages: 0,
             told: Instant::now(),
         }
@@ -234,7 +427,11 @@ impl Progress {
         self.messages += messages as u64;
         if self.told.elapsed() >= PROGRESS_INTERVAL {
             self.told = Instant::now();
-            print_stderr(&format!("{}: {}", self.title, plural(self.messages, "message")));
+            self.output.progress(format_args!(
+                "{}: {}",
+                self.title,
+                plural(self.messages, "message")
+            ));
         }
     }
 }

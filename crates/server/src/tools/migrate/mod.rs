@@ -7,6 +7,8 @@ mod copies;
 mod error;
 mod export;
 mod import;
+mod report;
+mod swap;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,17 +18,19 @@ use natterjack_broker::broker::Broker;
 use natterjack_config::Flags;
 use natterjack_config::options::{Account, Options, Sync};
 use natterjack_jetstream::meta::Meta;
-use natterjack_jetstream_server::migration::unfinished;
+use natterjack_jetstream_server::migration::{nats_store, unfinished};
 use natterjack_jetstream_server::{Host, storage};
 use natterjack_net::format::format_count;
-use natterjack_store::{Disk, OsDisk};
 use tokio::task::spawn_blocking;
 
-use crate::command_line::{print_stderr, print_stdout};
+use crate::command_line::print_stderr;
 use crate::configuration::ConfigSource;
 use crate::server::GIT_COMMIT;
-use crate::tools::fsck;
+use crate::tools::fsck::{self, StoreContents};
 use error::MigrateError;
+use import::{Import, Mode};
+use report::{Output, Report};
+pub(crate) use swap::{Program, Swap};
 
 /// Exit status: everything was migrated.
 const CLEAN: u8 = 0;
@@ -45,40 +49,42 @@ struct Args {
     more_sources: Vec<String>,
     to: String,
     config: Option<String>,
+    /// For `import`.
+    mode: Mode,
+    keeps_replicas: bool,
 }
 
-/// Prints what a command has done, line by line as it happens.
-#[derive(Debug, Default)]
-struct Report {
-    is_damaged: bool,
-    /// Whether a stream is missing through a fault of the destination, such as a full disk.
-    is_unfinished: bool,
-}
-
-impl Report {
-    #[expect(
-        clippy::unused_self,
-        reason = "all output of a command goes through its report"
-    )]
-    fn line(&self, line: impl std::fmt::Display) {
-        print_stdout(&line.to_string());
-    }
-
-    /// Adds a line about missing data, which sets the exit status to [`DAMAGED`].
-    fn damage(&mut self, line: impl std::fmt::Display) {
-        self.is_damaged = true;
-        self.line(format_args!("  {line}"));
+impl Args {
+    fn import(&self) -> Import {
+        let sources = [&self.from].into_iter().chain(&self.more_sources);
+        Import {
+            roots: sources.map(|dir| nats_store::root(dir)).collect(),
+            to: store_dir(&self.to),
+            mode: self.mode,
+            keeps_replicas: self.keeps_replicas || !self.more_sources.is_empty(),
+        }
     }
 }
 
 fn parse(command: &str, args: &[String]) -> Result<Args, MigrateError> {
     let (mut from, mut to, mut config) = (None, None, None);
     let (mut args, mut more_sources) = (args.iter(), Vec::new());
+    let (mut mode, mut keeps_replicas) = (Mode::Add, false);
     while let Some(arg) = args.next() {
         let flag = arg.strip_prefix('-').map(|flag| flag.trim_start_matches('-'));
         let slot = match flag {
             Some("to") => &mut to,
             Some("c" | "config") => &mut config,
+            Some(switch @ ("skip" | "replace" | "keep-replicas")) if command == "import" => {
+                // `--skip` is added to a printed command, so it overrides `--replace` on either side.
+                match switch {
+                    "skip" => mode = Mode::Skip,
+                    "replace" if mode == Mode::Skip => {}
+                    "replace" => mode = Mode::Replace,
+                    _ => keeps_replicas = true,
+                }
+                continue;
+            }
             None if from.is_none() => {
                 from = Some(arg.clone());
                 continue;
@@ -100,6 +106,8 @@ fn parse(command: &str, args: &[String]) -> Result<Args, MigrateError> {
             more_sources,
             to,
             config,
+            mode,
+            keeps_replicas,
         }),
         _ => Err(MigrateError::MissingDirectory),
     }
@@ -117,22 +125,31 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
         let options = ConfigSource::command_line(Flags::with_config(parsed.config.clone()))
             .settings()?
             .options;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        runtime.block_on(async {
+        runtime()?.block_on(async {
             if is_import {
-                Box::pin(import::run(&parsed, options)).await
+                let (import, never) = (parsed.import(), std::future::pending());
+                Box::pin(import::run(&import, options, Report::default(), never)).await
             } else {
                 export::run(&parsed, options).await
             }
         })
     });
     Some(match result {
-        Ok(report) => ExitCode::from(if report.is_damaged { DAMAGED } else { CLEAN }),
+        Ok(report) => ExitCode::from(report.first_damage.map_or(CLEAN, |_| DAMAGED)),
         Err(error) => {
             print_stderr(&format!("{name}: {error}"));
             ExitCode::from(FAILED)
         }
     })
+}
+
+/// A runtime for one command. Dropping it ends all tasks of the command's JetStream.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().enable_all().build()
+}
+
+fn is_same_folder(one: &Path, other: &Path) -> bool {
+    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
 /// The `store_dir` setting that corresponds to the store in `dir`.
@@ -147,15 +164,11 @@ fn store_dir(dir: &str) -> PathBuf {
 /// Reads the catalog of the store under `dir`. It is empty if the store does not exist yet.
 fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, MigrateError> {
     let root = dir.join("jetstream");
-    if !root.join("journal").is_dir() {
-        return Ok(Meta::default());
-    }
     if fsck::is_in_use(&root) {
         return Err(MigrateError::Locked(root));
     }
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-    let encryption = storage::encryption(options);
-    let (catalog, strays) = fsck::read_catalog(&disk, &root, encryption.as_ref())?;
+    let StoreContents { catalog, strays, .. } =
+        StoreContents::read(&root, storage::encryption(options).as_ref())?;
     // The next import removes what an interrupted one has left.
     if let Some(line) = strays.first().filter(|_| !unfinished::is_marked(&root)) {
         return Err(MigrateError::StrayStream(line.clone()));
@@ -228,6 +241,10 @@ mod tests {
             ["/b", "/c"]
         );
         assert!(parse("export", &words("/a /b --to /new")).is_err());
+        assert!(parse("export", &words("/a --to /new --skip")).is_err());
+        for line in ["/a --to /a --replace --skip", "--skip /a --to /a --replace"] {
+            assert_eq!(parse("import", &words(line)).unwrap().mode, Mode::Skip);
+        }
         for (line, expected) in [
             (
                 "/old",

@@ -60,7 +60,7 @@ fn nothing_is_open_under_umask_0_and_an_open_store_is_closed() -> Outcome {
         let temp = tempfile::tempdir()?;
         let dir = temp.path();
         let tier = format!(
-            "url: \"file://{}/tier\", upload_interval: \"100ms\"",
+            "url: \"file://{}/tier\", key: t, upload_interval: \"100ms\"",
             dir.display()
         );
         let config = format!(

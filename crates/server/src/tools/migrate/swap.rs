@@ -62,6 +62,8 @@ enum Obstacle {
     EarlierStreams,
     #[error("They need about {} of disk space, and {} is available: make room first", size(*.0), size(*.1))]
     NoRoom(u64, u64),
+    #[error("The store did not take them ({0}): make room first")]
+    Unfinished(String),
     #[error("The client port is in use, perhaps by nats-server: stop it first")]
     PortInUse,
     #[error(
@@ -243,9 +245,11 @@ impl Start<'_> {
         };
         let running = import::run(&import, self.options.clone(), report, stopping);
         let report = super::runtime()?.block_on(Box::pin(running))?;
-        report
-            .first_damage
-            .map_or(Ok(()), |line| Err(Obstacle::Incomplete(line)))
+        match report.first_damage {
+            None => Ok(()),
+            Some(line) if report.is_unfinished => Err(Obstacle::Unfinished(line)),
+            Some(line) => Err(Obstacle::Incomplete(line)),
+        }
     }
 
     /// The command that imports the pending streams.

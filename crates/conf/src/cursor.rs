@@ -84,6 +84,11 @@ impl<'a> Cursor<'a> {
         &self.text[start..self.at]
     }
 
+    /// The text from the cursor on.
+    pub(crate) fn rest(&self) -> &'a str {
+        &self.text[self.at..]
+    }
+
     /// The last two bytes consumed, for the error about an invalid `\x` escape.
     pub(crate) fn last_two_bytes(&self) -> &'a [u8] {
         &self.text.as_bytes()[self.at.saturating_sub(2)..self.at]

@@ -18,6 +18,7 @@ mod digest;
 mod error;
 mod lex;
 mod nested;
+mod notes;
 mod number;
 mod parse;
 mod reference;
@@ -27,7 +28,9 @@ mod value;
 pub use decode::decode;
 pub use digest::{digest, json};
 pub use error::Error;
-pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse, parse_with_secrets};
+#[doc(hidden)]
+pub use notes::{Note, Reference};
+pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse, parse_for_server};
 pub use source::{NoSource, Source, include_path};
 pub use value::{Kind, Position, Value};
 

@@ -3,7 +3,7 @@
 //! As in nats-server (`conf/parse.go`), keys wait on a stack until their value is known. So if a map ends right after a
 //! key, that key is assigned to the map itself.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -11,6 +11,7 @@ use crate::cursor::{Cursor, END, Stop, escape_char, is_blank, is_newline};
 use crate::decode::REPLACEMENT;
 use crate::error::Error;
 use crate::lex::Scalar;
+use crate::notes::Note;
 use crate::source::Source;
 use crate::value::{Kind, Position, Value};
 
@@ -28,32 +29,37 @@ const COPY_FACTOR: usize = 4096;
 /// # Errors
 /// An [`Error`] with nats-server's text.
 pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap<String, Value>, Error> {
-    parse_with_secrets(text, file, source, |_| false)
-}
-
-/// Like [`parse`], but a value is text, exactly as written in the file or the environment, if `is_secret` accepts the
-/// keys that lead to it. A secret such as `007` or `12k` would not survive as a number.
-///
-/// # Errors
-/// As for [`parse`].
-#[doc(hidden)]
-pub fn parse_with_secrets(
-    text: &str,
-    file: &str,
-    source: &mut dyn Source,
-    is_secret: fn(&[&str]) -> bool,
-) -> Result<BTreeMap<String, Value>, Error> {
-    let context = Context {
-        is_secret: Some(is_secret),
-        ..Context::default()
-    };
-    let tree = Parser::new(file, source, context).parse_input(text)?;
+    let tree = Parser::new(file, source, Context::default()).parse_input(text)?;
     if tree.is_empty() {
         return Err(Error::Empty {
             file: file.to_owned(),
         });
     }
     Ok(tree)
+}
+
+/// Like [`parse`], but also returns [`Note`]s, accepts an empty file, and refuses a number with a comma in it.
+///
+/// A value is text, exactly as written in the file or the environment, if `is_secret` accepts the keys that lead to
+/// it. A secret such as `007` or `12k` would not survive as a number.
+///
+/// # Errors
+/// As for [`parse`].
+#[doc(hidden)]
+pub fn parse_for_server(
+    text: &str,
+    file: &str,
+    source: &mut dyn Source,
+    is_secret: fn(&[&str]) -> bool,
+) -> Result<(BTreeMap<String, Value>, Vec<Note>), Error> {
+    let context = Context {
+        is_secret: Some(is_secret),
+        refuses_commas: true,
+        ..Context::default()
+    };
+    let notes = Rc::clone(&context.notes);
+    let tree = Parser::new(file, source, context).parse_input(text)?;
+    Ok((tree, notes.take()))
 }
 
 /// The files that include the current input, outermost first, and the environment variables being resolved.
@@ -66,6 +72,10 @@ pub(crate) struct Context {
     /// The keys that lead to the `include` of the current input.
     pub(crate) outer_keys: Vec<String>,
     pub(crate) is_secret: Option<fn(&[&str]) -> bool>,
+    /// Whether `1,5` is an error, rather than 1 and the key `5`.
+    pub(crate) refuses_commas: bool,
+    /// The notes of all inputs together.
+    pub(crate) notes: Rc<RefCell<Vec<Note>>>,
 }
 
 /// A key whose value has not been parsed yet.
@@ -363,6 +373,13 @@ impl<'s> Parser<'s> {
     /// Parses a value and assigns it to the pending key.
     pub(crate) fn value(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         if let Some((kind, _)) = self.value_with_position(cursor)? {
+            if self.context.refuses_commas
+                && matches!(kind, Kind::Integer(_))
+                && continues_number(cursor.rest())
+            {
+                let text = "Found a number that has a comma: write thousands as 100000, and 1,5GB as 1536MB";
+                return Err(cursor.syntax_error(text).into());
+            }
             self.set(kind);
         }
         Ok(())
@@ -450,4 +467,18 @@ impl<'s> Parser<'s> {
     pub(crate) const fn leave_nested(&mut self) {
         self.depth -= 1;
     }
+}
+
+/// Whether `rest`, the text after an integer, has a comma and more digits that do not begin the next key.
+fn continues_number(rest: &str) -> bool {
+    let Some(rest) = rest
+        .strip_prefix(',')
+        .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+    else {
+        return false;
+    };
+    let after = rest.trim_start_matches(|c: char| !c.is_whitespace() && !":=;}".contains(c));
+    !after
+        .trim_start_matches(is_blank)
+        .starts_with([':', '=', '{', '[', '"', '\''])
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use crate::cursor::{Cursor, END, Stop, is_blank, is_newline};
 use crate::error::Error;
+use crate::notes::{Reference, is_empty};
 use crate::parse::{Context, DEPTH_MAX, INCLUDE_DEPTH_MAX, Parser, VARIABLE_DEPTH_MAX};
 use crate::value::{Kind, Value};
 
@@ -11,8 +12,19 @@ use crate::value::{Kind, Value};
 const ENVIRONMENT_KEY: &str = "pk";
 
 impl Parser<'_> {
-    /// Looks up `$name` in the enclosing maps, innermost first, and then in the environment.
+    /// Resolves `$name`.
     pub(crate) fn variable(&mut self, name: &str, line: usize) -> Result<Kind, Stop> {
+        let first_note = self.context.notes.borrow().len();
+        let kind = self.look_up(name, line)?;
+        self.adopt_notes(first_note, line);
+        if is_empty(&kind) {
+            self.note(line, Reference::EmptyVariable(name.to_owned()));
+        }
+        Ok(kind)
+    }
+
+    /// Looks up `name` in the enclosing maps, innermost first, and then in the environment.
+    fn look_up(&mut self, name: &str, line: usize) -> Result<Kind, Stop> {
         for scope in self.scopes.iter().rev() {
             if let Some(value) = scope.get(name) {
                 value.used.set(true);
@@ -96,6 +108,12 @@ impl Parser<'_> {
         let tree = Parser::new(&name, self.source, context)
             .parse_input(&text)
             .map_err(|error| failed(error.to_string()))?;
+        let reference = Reference::Include {
+            file: name,
+            keys: tree.keys().cloned().collect(),
+            is_blank: text.trim().is_empty(),
+        };
+        self.note(cursor.line(), reference);
         if let Some(scope) = self.scopes.last_mut() {
             scope.extend(tree);
         }

@@ -10,6 +10,7 @@ use natterjack_conf::{Kind, Source, Value};
 
 use self::keys::Known;
 use crate::flags::Flags;
+use crate::redact::redact_url;
 use crate::sections::tiers;
 
 /// Substrings of key names whose values are secret.
@@ -62,20 +63,12 @@ fn is_secret(key: &str) -> bool {
     SECRETS.iter().any(|word| key.contains(word)) && !NOT_SECRET.iter().any(|end| key.ends_with(end))
 }
 
-/// Replaces the login of a URL, with or without a scheme. In a list of URLs, that hides all up to the last login.
-fn without_login(key: &str, text: &str) -> String {
-    let is_url = text.contains(':') || ["url", "route"].iter().any(|word| key.contains(word));
-    let Some((before, host)) = text.rsplit_once('@').filter(|_| is_url) else {
-        return text.to_owned();
-    };
-    let scheme = before.split_once("://").map(|(scheme, _)| scheme);
-    match scheme.filter(|scheme| {
-        scheme
-            .bytes()
-            .all(|byte| byte.is_ascii_alphabetic() || byte == b'-')
-    }) {
-        Some(scheme) => format!("{scheme}://***@{host}"),
-        None => format!("***@{host}"),
+/// Hides the login and the query of `text` if it may be a URL.
+fn without_secrets(key: &str, text: &str) -> String {
+    if text.contains(':') || ["url", "route"].iter().any(|word| key.contains(word)) {
+        redact_url(text, "***")
+    } else {
+        text.to_owned()
     }
 }
 
@@ -91,7 +84,7 @@ fn format_value(key: &str, value: &Value) -> String {
             let items: Vec<String> = list.iter().map(|item| format_value(key, item)).collect();
             format!("[{}]", items.join(", "))
         }
-        Kind::Text(text) => format!("{:?}", without_login(key, text)),
+        Kind::Text(text) => format!("{:?}", without_secrets(key, text)),
         _ => value.go_value(),
     }
 }
@@ -118,7 +111,7 @@ fn explain_block<'a>(lines: &mut Vec<Line<'a>>, block: &Block<'a, '_>, flags: &F
         let found = entries.find(|(given, _)| key.names.iter().any(|name| given.eq_ignore_ascii_case(name)));
         let (value, origin) = match (flags.flag_for_key(&name), found) {
             (Some((flag, _)), _) if is_secret(key.names[0]) => (HIDDEN.to_owned(), Origin::Flag(flag)),
-            (Some((flag, value)), _) => (without_login(key.names[0], value), Origin::Flag(flag)),
+            (Some((flag, value)), _) => (without_secrets(key.names[0], value), Origin::Flag(flag)),
             (None, Some((given, value))) => (format_value(key.names[0], value), Origin::File(given, value)),
             (None, None) if key.default.is_empty() => ("-".to_owned(), Origin::Default),
             (None, None) => (key.default.to_owned(), Origin::Default),
@@ -183,11 +176,8 @@ fn explain_nested<'a>(
 /// # Errors
 /// The parse error.
 pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -> Result<String, String> {
-    let tree = match natterjack_conf::parse_with_secrets(text, file, source, tiers::is_secret) {
-        Ok(tree) => tree,
-        Err(natterjack_conf::Error::Empty { .. }) => Map::new(),
-        Err(error) => return Err(error.to_string()),
-    };
+    let (tree, _) = natterjack_conf::parse_for_server(text, file, source, tiers::is_secret)
+        .map_err(|error| error.to_string())?;
     let top = Block {
         path: &[],
         prefix: "",
@@ -288,6 +278,19 @@ mod tests {
             "",
             flags,
             &["cluster.host \"c\" flag", "cluster.port 6222 flag -cluster"],
+        );
+        assert!(!page.contains("s3cret"), "{page}");
+    }
+
+    #[test]
+    fn the_queries_of_urls_are_hidden() {
+        let text = "authorization { oidc: [ { jwks_url: \"https://h/keys?key=s3cret\" } ] }
+            leafnodes { remotes: [ { url: \"wss://h/?token=s3cret\" }, { urls: [ \"h?a=b@s3cret\" ] } ] }
+            resolver: \"URL(https://h/jwt?key=s3cret)\", ocsp { url: \"http://u:s3cret@h\" }";
+        let page = check(
+            text,
+            "",
+            &["authorization.oidc[0].jwks_url \"https://h/keys?***\""],
         );
         assert!(!page.contains("s3cret"), "{page}");
     }

@@ -1,9 +1,11 @@
 //! Parses the command line like Go's `flag` package: one or two dashes, and values after `=` or as the next argument.
 
+mod secrets;
 mod settings;
 mod usage;
 
 use crate::options::Options;
+pub use secrets::redacted;
 pub use usage::USAGE;
 
 /// A parsed command line.
@@ -207,6 +209,7 @@ pub fn parse(args: &[String]) -> Command {
         let Some(flag) = FLAGS.iter().find(|f| f.names.contains(&name)) else {
             return refused(format!("flag provided but not defined: -{name}"));
         };
+        let is_joined = joined.is_some();
         let value = match (flag.switch, joined) {
             (true, None) => "true".to_owned(),
             (_, Some(value)) => value,
@@ -217,6 +220,13 @@ pub fn parse(args: &[String]) -> Command {
         };
         if let Err(text) = check_value(flag, name, &value) {
             return refused(text);
+        }
+        if let Err(text) = secrets::check_present(flag.id, name, &value, is_joined) {
+            return Command::Refused {
+                text,
+                usage: false,
+                status: 1,
+            };
         }
         flags.values.push((flag.id, value));
     }
@@ -337,10 +347,7 @@ fn finish(mut flags: Flags) -> Command {
             target: target.to_owned(),
         };
     }
-    flags.config = flags
-        .last(Id::Config)
-        .map(str::to_owned)
-        .filter(|c| !c.is_empty());
+    flags.config = flags.last(Id::Config).map(str::to_owned);
     if on(&flags, Id::Explain) {
         return Command::Check(Box::new(flags));
     }
@@ -391,7 +398,7 @@ impl Flags {
     #[doc(hidden)]
     #[must_use]
     pub fn reload_target(&self) -> Option<&str> {
-        self.last(Id::TestReload).filter(|file| !file.is_empty())
+        self.last(Id::TestReload)
     }
 
     /// The flag that was given for a key of the configuration file, with its value.
@@ -589,6 +596,12 @@ mod tests {
         );
         assert!(settings("--cluster=").unwrap().cluster.is_none());
         assert!(settings("--routes nats://x:y").is_err());
+        for login in [":", ":p", "u:", ""] {
+            assert!(
+                settings(&format!("--cluster nats://{login}@h:1")).is_err(),
+                "{login}"
+            );
+        }
     }
 
     #[test]

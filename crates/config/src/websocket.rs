@@ -127,6 +127,27 @@ impl WebSocket {
         Err("not in the allowed list".into())
     }
 
+    /// Whether the cookies of a request that has passed [`Self::check_origin`] may log it in. A browser also sends them
+    /// for the pages of other sites. `fetch_site` is the `Sec-Fetch-Site` header, which not every browser sends for a
+    /// WebSocket, and `hosts` are the names by which the request has reached this server or its proxy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trusts_cookies(&self, origin: &str, fetch_site: &str, hosts: &[&str]) -> bool {
+        let is_checked = self.same_origin || !self.allowed_origins.is_empty();
+        match fetch_site {
+            _ if is_checked && !origin.is_empty() => true,
+            "cross-site" => false,
+            "same-origin" | "same-site" => true,
+            _ if origin.is_empty() => true,
+            _ => Origin::parse(origin).is_ok_and(|page| {
+                let mut servers = hosts
+                    .iter()
+                    .filter_map(|host| Origin::parse(&format!("http://{host}")).ok());
+                !page.host.is_empty() && servers.any(|server| server.site() == page.site())
+            }),
+        }
+    }
+
     /// Validates the block before the server starts. A block without a port is ignored.
     pub(crate) fn check(&self, options: &Options, has_operators: bool) -> Result<(), StartError> {
         let fail = |text: String| Err(StartError(text));
@@ -188,6 +209,14 @@ struct Origin {
 }
 
 impl Origin {
+    /// The registrable domain, such as `example.co.uk`, or else the whole host.
+    fn site(&self) -> &str {
+        let is_address = self.host.starts_with('[') || self.host.parse::<std::net::Ipv4Addr>().is_ok();
+        psl::domain_str(&self.host)
+            .filter(|_| !is_address)
+            .unwrap_or(&self.host)
+    }
+
     /// Parses the scheme, host and port of a URL. The errors are those of Go's `url.ParseRequestURI`.
     fn parse(text: &str) -> Result<Self, String> {
         let fail = |reason: &str| Err(format!("parse {text:?}: {reason}"));
@@ -314,6 +343,35 @@ mod tests {
             checked("websocket { port: 8080 }"),
             "websocket requires TLS configuration"
         );
+    }
+
+    #[test]
+    fn cookies_count_only_for_pages_of_the_same_site() {
+        let mut block = WebSocket::default();
+        for (origin, fetch_site, host, is_trusted) in [
+            ("", "", "nats.example.com", true),
+            ("https://shop.example.com", "", "NATS.example.com:8443", true),
+            ("http://localhost:3000", "", "localhost:8080", true),
+            ("http://[::1]:3000", "", "[::1]:8080", true),
+            ("https://shop.example.com", "same-site", "upstream", true),
+            ("https://example.org", "", "nats.example.com", false),
+            ("https://example.com.example.org", "", "example.com", false),
+            ("https://one.co.uk", "", "two.co.uk", false),
+            ("https://one.github.io", "", "two.github.io", false),
+            ("http://192.168.0.1", "", "10.0.0.1", false),
+            ("http://example.com", "cross-site", "example.com", false),
+            ("", "cross-site", "example.com", false),
+            ("null", "", "example.com", false),
+            ("file://", "", "", false),
+        ] {
+            assert_eq!(
+                block.trusts_cookies(origin, fetch_site, &[host]),
+                is_trusted,
+                "{origin} at {host}"
+            );
+        }
+        block.allowed_origins = vec!["https://example.org".into()];
+        assert!(block.trusts_cookies("https://example.org", "cross-site", &["example.com"]));
     }
 
     #[test]

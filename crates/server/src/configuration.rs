@@ -134,6 +134,7 @@ impl ConfigSource {
             .map_err(|line| ConfigError::Invalid(vec![line]))?;
         operator::load_accounts(&mut settings).map_err(ConfigError::file)?;
         settings.check()?;
+        settings.record_protections()?;
         Ok(settings)
     }
 

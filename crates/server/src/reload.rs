@@ -73,6 +73,11 @@ fn load(server: &Server) -> Result<(Settings, LoadedTls), ReloadError> {
         return Err(ReloadError::NoFile);
     }
     let (mut settings, mut tls) = server.config_source.load()?;
+    let logins = Arc::clone(&server.broker.config.load().logins);
+    logins
+        .protections
+        .check_reload(&settings.logins.protections)
+        .map_err(unsupported)?;
     keep_bound_ports(server, &mut settings, &mut tls);
     operator::retain_fetched_accounts(&server.broker, &mut settings);
     Ok((settings, tls))

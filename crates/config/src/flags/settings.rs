@@ -2,6 +2,7 @@
 
 use super::{Flags, Id, parse_bool, port};
 use crate::loader::known::profiler_warning;
+use crate::redact::redact_url;
 use crate::security::tls::{KeyPair, Tls};
 use crate::settings::Settings;
 use crate::topology::cluster::{Cluster, RouteUrl};
@@ -86,12 +87,7 @@ impl Flags {
 
 /// Parses the `nats://user:password@host:port` of `--cluster`; the port may be -1.
 fn apply_cluster_url(text: &str, cluster: &mut Cluster) -> Result<(), String> {
-    let invalid = || {
-        format!(
-            "error parsing --cluster: {}",
-            text.rsplit('@').next().unwrap_or_default()
-        )
-    };
+    let invalid = || format!("error parsing --cluster: {}", redact_url(text, "xxxxx"));
     let (rest, free) = match text.strip_suffix(":-1") {
         Some(rest) => (rest, true),
         None => (text, false),
@@ -99,7 +95,10 @@ fn apply_cluster_url(text: &str, cluster: &mut Cluster) -> Result<(), String> {
     let url = RouteUrl::parse(rest).ok_or_else(invalid)?;
     cluster.port = if free { -1 } else { url.port.into() };
     cluster.host = url.host;
-    if url.user.is_some() {
+    if text.contains('@') {
+        if url.user.is_none() {
+            return Err("expected cluster user to be set".into());
+        }
         if url.password.is_none() {
             return Err("expected cluster password to be set".into());
         }

@@ -1,7 +1,5 @@
 //! Loads a configuration file into [`Options`], and collects all errors.
 
-use std::collections::BTreeMap;
-
 use natterjack_auth::account::Links;
 use natterjack_conf::Source;
 use natterjack_jsapi::extensions::ConsumerPolicy;
@@ -69,15 +67,16 @@ pub(crate) fn read(
     mut options: Options,
 ) -> Result<(Loaded, Sections), Vec<String>> {
     let mut diagnostics = Diagnostics::default();
-    let tree = match natterjack_conf::parse_with_secrets(text, file, source, tiers::is_secret) {
-        Ok(tree) => tree,
-        // An empty file is only a warning: the server starts with its defaults.
-        Err(empty @ natterjack_conf::Error::Empty { .. }) => {
-            diagnostics.warnings.push(empty.to_string());
-            BTreeMap::new()
-        }
-        Err(error) => return Err(vec![error.to_string()]),
-    };
+    let (tree, notes) = natterjack_conf::parse_for_server(text, file, source, tiers::is_secret)
+        .map_err(|error| vec![error.to_string()])?;
+    if tree.is_empty() {
+        // Only a warning: the server starts with its defaults.
+        let file = file.to_owned();
+        diagnostics
+            .warnings
+            .push(natterjack_conf::Error::Empty { file }.to_string());
+    }
+    let protections = super::hollow::check(file, &tree, &notes, &mut diagnostics);
     options.config_file = Some(file.to_owned());
     options.config_digest = natterjack_conf::digest(&tree);
     top::read(&tree, &mut options, &mut diagnostics);
@@ -101,6 +100,7 @@ pub(crate) fn read(
         sections.links = links::read(value, &options.accounts, &mut diagnostics);
     }
     sections.logins = logins::read(&tree, &options, &mut diagnostics);
+    sections.logins.protections = protections;
     let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("mqtt"));
     if let Some((_, value)) = block {
         sections.mqtt = mqtt::read(value, &mut diagnostics);

@@ -140,12 +140,7 @@ pub(crate) fn urls(
     let mut urls = Vec::new();
     for item in value.as_list().unwrap_or_else(|| std::slice::from_ref(value)) {
         let Some(text) = f.text(item) else { continue };
-        // Redact any password.
-        let redacted = match (text.rsplit_once('@'), text.split_once("://")) {
-            (Some((_, address)), Some((scheme, _))) => format!("{scheme}://xxxxx@{address}"),
-            (Some((_, address)), None) => format!("xxxxx@{address}"),
-            _ => text.clone(),
-        };
+        let redacted = crate::redact_url(&text, "xxxxx");
         match parse(&text) {
             None => f.error(item, format!("error parsing {link_type} url [{redacted:?}]")),
             Some(_) if seen.insert(text, ()).is_some() => {

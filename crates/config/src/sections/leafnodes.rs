@@ -318,6 +318,7 @@ pub(crate) fn proxy(value: &Value, f: &mut Diagnostics) -> Option<Proxy> {
             "proxy URL must be specified when other proxy options are set".to_owned()
         }
         "http" | "https" if address.contains(' ') => {
+            let url = crate::redact_url(&url, "xxxxx");
             format!("invalid proxy URL: parse {url:?}: invalid character \" \" in host name")
         }
         "http" | "https" if is_negative => "proxy timeout must be >= 0".to_owned(),

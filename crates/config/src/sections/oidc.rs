@@ -176,7 +176,7 @@ pub(crate) fn seconds(
     range: RangeInclusive<u32>,
     f: &mut Diagnostics,
 ) -> Option<u32> {
-    let ns = f.go_duration(key, value)?.0;
+    let ns = f.own_duration(key, value)?;
     let seconds = u32::try_from(ns / 1_000_000_000).ok();
     let seconds = seconds.filter(|seconds| ns % 1_000_000_000 == 0 && range.contains(seconds));
     if seconds.is_none() {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use natterjack_conf::{Kind, Value};
-use natterjack_jsapi::Nanos;
 use natterjack_jsapi::extensions::PREFIX;
 use natterjack_jsapi::extensions::tier::{StreamPolicy, TierSettings};
 
@@ -197,28 +196,17 @@ pub(crate) fn endpoint(key: &str, value: &Value, f: &mut Diagnostics) -> Option<
 }
 
 pub(crate) fn interval(key: &str, value: &Value, f: &mut Diagnostics) -> Option<Duration> {
-    // Only text, since `5m` without quotes is five million.
-    let nanos = value.as_text().and_then(|text| Nanos::parse(text).ok());
-    let nanos = nanos.and_then(|nanos| u64::try_from(nanos.0).ok().filter(|nanos| *nanos > 0));
-    if nanos.is_none() {
-        let text = format!("{key} must be a positive duration in quotes, such as \"5m\"");
-        f.error(value, text);
+    let nanos = f.own_duration(key, value)?;
+    if nanos == 0 {
+        f.error(value, format!("{key} must be a positive duration"));
     }
-    nanos.map(Duration::from_nanos)
+    Some(Duration::from_nanos(nanos))
 }
 
 pub(crate) fn size(key: &str, value: &Value, f: &mut Diagnostics) -> Option<u64> {
-    let bytes = match &value.kind {
-        Kind::Integer(n) => u64::try_from(*n).ok(),
-        // The same units as in a policy.
-        Kind::Text(text) => {
-            let mut settings = TierSettings::default();
-            let parsed = settings.set(natterjack_jsapi::extensions::tier::LOCAL_BYTES, text);
-            parsed.ok().and(settings.local_bytes)
-        }
-        _ => None,
-    };
-    let bytes = bytes.filter(|bytes| *bytes > 0);
+    let bytes = u64::try_from(f.own_size(key, value)?)
+        .ok()
+        .filter(|bytes| *bytes > 0);
     if bytes.is_none() {
         f.error(value, format!("{key} must be a positive size, such as 1GB"));
     }

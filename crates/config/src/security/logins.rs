@@ -9,6 +9,7 @@ use natterjack_auth::limits::Limits;
 use natterjack_auth::proxy::Proxies;
 
 use super::oidc::OidcProvider;
+use super::protections::Protections;
 
 /// The auth callout, trusted proxies and admission limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +33,9 @@ pub struct Logins {
     /// connects to a listed subject of another account.
     #[doc(hidden)]
     pub sender_subjects: SenderSubjects,
+    /// What a reload must not remove.
+    #[doc(hidden)]
+    pub protections: Protections,
 }
 
 /// Formats a list of keys as Go does.

@@ -4,4 +4,5 @@ pub mod logins;
 pub mod ocsp;
 pub mod oidc;
 pub mod operator;
+pub(crate) mod protections;
 pub mod tls;

@@ -75,7 +75,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             example: "\"5s\"",
             reload: RESTART,
             about: "Silence of a leader's server after which JetStream elects another leader, from 1 s to 60 s.",
-            read: |key, value, c, f| match f.duration(key, value) {
+            read: |key, value, c, f| match f.own_duration_or_seconds(key, value) {
                 Some(ns @ 1_000_000_000..=60_000_000_000) => c.election_timeout_ns = ns,
                 Some(_) => f.error(value, "election_timeout must be between 1s and 60s"),
                 None => {}

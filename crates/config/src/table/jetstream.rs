@@ -84,7 +84,9 @@ const KEYS: &[Key<JetStream>] = &[
         reload: Reload::Custom("only if JetStream is off"),
         about: "Natterjack only: memory for indexes and caches of file streams; see [Limits](limits.md#streams) for \
                 the default.",
-        read: |key, value, js, f| js.memory_budget_bytes = bytes(key, value, f),
+        read: |key, value, js, f| {
+            js.memory_budget_bytes = f.own_size(key, value).and_then(|n| n.try_into().ok())
+        },
     },
     Key {
         names: &["sync", "sync_interval"],

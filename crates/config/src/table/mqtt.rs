@@ -56,7 +56,7 @@ fn number<T: TryFrom<i64> + PartialOrd + Display>(
     max: T,
     f: &mut Diagnostics,
 ) -> Option<T> {
-    let number = T::try_from(f.integer(value)?)
+    let number = T::try_from(f.own_integer(key, value)?)
         .ok()
         .filter(|n| min <= *n && *n <= max);
     if number.is_none() {
@@ -67,7 +67,7 @@ fn number<T: TryFrom<i64> + PartialOrd + Display>(
 
 /// Reads a duration of whole seconds up to `max`. 0 is none.
 fn seconds<T: TryFrom<u64> + Display>(key: &str, value: &Value, max: T, f: &mut Diagnostics) -> Option<T> {
-    let ns = f.duration(key, value).filter(|ns| *ns > 0)?;
+    let ns = f.own_duration_or_seconds(key, value).filter(|ns| *ns > 0)?;
     let seconds = T::try_from(ns / 1_000_000_000)
         .ok()
         .filter(|_| ns >= 1_000_000_000);

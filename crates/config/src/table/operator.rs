@@ -139,7 +139,10 @@ fn resolver(value: &Value, f: &mut Diagnostics) -> Option<Resolver> {
             if server.is_none() {
                 f.error(
                     value,
-                    format!("error parsing account resolver url [{}]", quoted(url)),
+                    format!(
+                        "error parsing account resolver url [{}]",
+                        quoted(crate::redact_url(url, "xxxxx"))
+                    ),
                 );
             }
             return server.map(Resolver::Url);

@@ -13,7 +13,7 @@ const HEAD: &str = "\
 
 `natterjack-server -c FILE` reads the configuration files of nats-server; `-t` only checks one. Flags override the file.
 `SIGHUP` reloads it, and the column *reload* says which changes apply then. If any change needs a restart, the whole reload
-is refused, and the log names the option.
+is refused, and the log names the option. So is one that [would remove a protection](security-reference.md#missing-values).
 
 | write | for |
 | --- | --- |
@@ -22,7 +22,8 @@ is refused, and the log names the option.
 | `#`, `//` | a comment |
 | `10K`, `10KB` | 10,000 and 10,240; likewise `M`, `G` and `T` |
 | `\"90s\"`, `\"1h30m\"` | a duration |
-| `$NAME` | another value of the file, or an environment variable |
+| `\"1.5GB\"`, `\"7d\"` | in the keys that nats-server lacks: a size in powers of 1,024, also with `G`; a duration with days, weeks or years |
+| `$NAME` | another value of the file, or an environment variable; [an empty one is refused](security-reference.md#missing-values) |
 | `include ./users.conf` | the content of another file, named relative to this one; also within a block |
 
 Files are UTF-8, or UTF-16 with a byte-order mark. This page is generated from the parser's tables.

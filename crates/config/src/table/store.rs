@@ -13,7 +13,7 @@ pub(crate) static TOP: Section<Option<u64>> = Section {
         example: "16MB",
         reload: Reload::Live,
         about: "Bytes per second that the [background verification](durability.md#background-verification) may read; at least `1MB`.",
-        read: |key, value, rate, f| match f.storage(key, value).map(u64::try_from) {
+        read: |key, value, rate, f| match f.own_size(key, value).map(u64::try_from) {
             Some(Ok(bytes @ RATE_MIN..)) => *rate = Some(bytes),
             Some(_) => f.error(value, format!("{key} must be at least 1MB")),
             None => {}

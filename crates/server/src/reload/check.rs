@@ -38,6 +38,10 @@ impl<'a> Links<'a> {
 
 /// Checks that a server that was started with `previous` can reload `updated`.
 pub(crate) fn between(previous: &Settings, mut updated: Settings) -> Result<(), ReloadError> {
+    let protections = &previous.logins.protections;
+    protections
+        .check_reload(&updated.logins.protections)
+        .map_err(unsupported)?;
     let links = Links {
         cluster: previous.cluster.as_ref().filter(|cluster| cluster.port != 0),
         websocket: previous.websocket.as_ref(),

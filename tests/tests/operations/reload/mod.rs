@@ -3,6 +3,7 @@
 
 mod accounts;
 mod jetstream;
+mod protections;
 
 use natterjack_tests::{Options, Outcome, RawConnection, Server, eventually, free_ports, is_original, run};
 use rustix::process::Signal;

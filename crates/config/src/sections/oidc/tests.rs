@@ -74,10 +74,7 @@ fn invalid_providers_are_refused() {
             "algorithms: [ RS256, HS256 ]",
             "algorithm \"HS256\" is not one of",
         ),
-        (
-            "clock_skew: \"-1s\"",
-            "clock_skew must be whole seconds from 0 to 3600",
-        ),
+        ("clock_skew: \"-1s\"", "not negative"),
         (
             "keys_refresh: \"1500ms\"",
             "keys_refresh must be whole seconds from 1",

@@ -50,7 +50,11 @@ pub(crate) static BLOCK: Section<Limits> = Section {
 
 /// Other limits differ on whether 0 and -1 mean "none" or "unlimited", so both are errors here.
 fn at_least_one(key: &str, value: &Value, f: &mut Diagnostics) -> Option<NonZeroU64> {
-    let limit = u64::try_from(f.integer(value)?).ok().and_then(NonZeroU64::new);
+    let number = match key {
+        "bytes_per_second" => f.own_size(key, value),
+        _ => f.own_integer(key, value),
+    };
+    let limit = u64::try_from(number?).ok().and_then(NonZeroU64::new);
     if limit.is_none() {
         f.error(value, format!("{key} must be at least 1, or left out"));
     }

@@ -291,7 +291,12 @@ const LIMITS: &[Key<Options>] = &[
             value_line("pre_auth_max_bytes", &a.pre_auth_bytes_max, &b.pre_auth_bytes_max)
         }),
         about: "Natterjack only: bytes that a client may send before its login.",
-        read: |_, value, o, f| set(&mut o.limits.pre_auth_bytes_max, f.size(value)),
+        read: |key, value, o, f| {
+            set(
+                &mut o.limits.pre_auth_bytes_max,
+                f.own_size(key, value).and_then(|n| n.try_into().ok()),
+            )
+        },
     },
     Key {
         names: &["pre_auth_max_connections"],

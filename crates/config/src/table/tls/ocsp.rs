@@ -49,7 +49,10 @@ pub(crate) static STAPLING: Section<Stapling> = Section {
                         Some(url) => stapling.urls.push(url),
                         None => f.error(
                             value,
-                            format!("error parsing ocsp config: invalid responder URL: {text:?}"),
+                            format!(
+                                "error parsing ocsp config: invalid responder URL: {:?}",
+                                crate::redact_url(&text, "xxxxx")
+                            ),
                         ),
                     }
                 }

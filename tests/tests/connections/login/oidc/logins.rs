@@ -275,9 +275,9 @@ async fn a_reload_applies_the_rules_to_open_connections() -> Outcome {
     {}
     assert_eq!(send(&mut anna, "SUB u.anna 2").await?, "+OK");
     assert!(server.log()?.contains("Reloaded: authorization oidc"));
-    // The server is open to anybody now, but the connection does not become an anonymous one.
+    // Clients need no credentials now, but the connection does not become an anonymous one.
     server
-        .reload("http: \"127.0.0.1:-1\"\naccounts { APP { jetstream: enabled }, OTHER {} }")
+        .reload("http: \"127.0.0.1:-1\"\naccounts { APP { jetstream: enabled, users: [ { user: guest } ] }, OTHER {} }\nno_auth_user: guest")
         .await?;
     assert!(anna.until_closed().await?.contains(VIOLATION));
     Ok(())

@@ -292,12 +292,12 @@ fn validate_upgrade(
     }
     let key = request.check()?;
     let origin = request.header("Origin").filter(|origin| !origin.is_empty());
-    let origin = origin.or_else(|| request.header("Sec-WebSocket-Origin"));
+    let origin = origin
+        .or_else(|| request.header("Sec-WebSocket-Origin"))
+        .unwrap_or_default();
+    let header = |name| request.header(name).unwrap_or_default();
     options
-        .check_origin(
-            origin.unwrap_or_default(),
-            request.header("Host").unwrap_or_default(),
-        )
+        .check_origin(origin, header("Host"))
         .map_err(|reason| Refusal::new(Status::Forbidden, format!("origin not allowed: {reason}")))?;
     let cookie = |name: &Option<String>| {
         let name = name.as_ref().filter(|_| service != Service::LeafNodes)?;
@@ -307,15 +307,34 @@ fn validate_upgrade(
             .filter(|value| value.len() <= handshake.pre_auth_bytes_max)
             .map(str::to_owned)
     };
+    let mut cookies = [
+        &options.jwt_cookie,
+        &options.user_cookie,
+        &options.password_cookie,
+        &options.token_cookie,
+    ]
+    .map(cookie);
+    // A page cannot set any of these headers.
+    let hosts = [header("Host"), header("X-Forwarded-Host")];
+    if cookies.iter().any(Option::is_some)
+        && !options.trusts_cookies(origin, header("Sec-Fetch-Site"), &hosts)
+    {
+        tracing::warn!(
+            "{} - websocket cookies ignored: the page at \"{origin:.200}\" is on another site; list it in allowed_origins if it may use them",
+            handshake.address
+        );
+        cookies = Default::default();
+    }
+    let [jwt, user, password, token] = cookies;
     let params = UpgradeParams {
         is_compressed: options.compression && request.offers_compression(),
         is_unmasked: request.refuses_masks(),
         forwarded: request.header(FORWARDED).and_then(|ip| ip.parse().ok()),
         cookies: Cookies {
-            jwt: cookie(&options.jwt_cookie),
-            user: cookie(&options.user_cookie),
-            password: cookie(&options.password_cookie),
-            token: cookie(&options.token_cookie),
+            jwt,
+            user,
+            password,
+            token,
         },
         ..UpgradeParams::default()
     };

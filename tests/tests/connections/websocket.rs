@@ -193,6 +193,32 @@ async fn credentials_are_found_among_large_cookies() -> Outcome {
 }
 
 #[tokio::test]
+async fn cookies_do_not_log_in_the_pages_of_other_sites() -> Outcome {
+    let port = free_ports(1)?[0];
+    let server =
+        Server::with_config(&(config(port, "token_cookie: t") + "authorization { token: s3cret }")).await?;
+    for (origin, connect, answer) in [
+        ("http://127.0.0.1:3000", "{}", "PONG"),
+        ("https://example.org", "{}", "Authorization Violation"),
+        ("https://example.org", r#"{"auth_token":"s3cret"}"#, "PONG"),
+    ] {
+        let mut request = format!("ws://127.0.0.1:{port}").into_client_request()?;
+        let headers = request.headers_mut();
+        headers.insert("Origin", HeaderValue::from_static(origin));
+        headers.insert("Cookie", HeaderValue::from_static("t=s3cret"));
+        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+        let mut page = Page(client_async(request, stream).await?.0);
+        page.say(&format!("CONNECT {connect}\r\nPING\r\n")).await?;
+        assert!(page.until("PONG").await?.contains(answer), "{origin} {connect}");
+    }
+    eventually("the reason in the log", LIMIT, || async {
+        let reason = "cookies ignored: the page at \"https://example.org\" is on another site";
+        Ok(server.log()?.contains(reason).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
 async fn frames_of_any_shape_are_harmless() -> Outcome {
     let port = free_ports(1)?[0];
     let server = Server::with_config(&config(port, "compression: true, handshake_timeout: 1")).await?;

@@ -140,7 +140,7 @@ fn sign_nonce(seed: &str, nonce: &str) -> Result<(String, String), AuthError> {
 }
 
 fn read_file(path: &Path) -> Result<(String, String), AuthError> {
-    let text = std::fs::read_to_string(path)
+    let text = natterjack_files::read_text(path)
         .map_err(|error| AuthError(format!("cannot read credentials {}: {error}", path.display())))?;
     parse(&text).map_err(|error| AuthError(format!("{}: {error}", path.display())))
 }

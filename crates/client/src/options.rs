@@ -347,7 +347,7 @@ impl ConnectOptions {
     /// Fails if the file cannot be read, or lacks a JWT or a seed.
     pub async fn credentials_file(mut self, path: impl AsRef<Path>) -> io::Result<Self> {
         let path = path.as_ref().to_owned();
-        let text = std::fs::read_to_string(&path)?;
+        let text = natterjack_files::read_text(&path)?;
         auth::parse(&text).map_err(io::Error::other)?;
         self.signer = Signer::File(path);
         Ok(self)

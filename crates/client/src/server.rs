@@ -10,12 +10,12 @@
 //! ```
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use natterjack_files::private;
 use natterjack_subject::names::nuid;
 use serde_json::Value;
 
@@ -103,7 +103,7 @@ impl ServerBuilder {
             .ok_or(StartError::NoProgram)?;
         let name = format!("natterjack-test-{}", nuid(&mut rand::random));
         let dir = TempDir(std::env::temp_dir().join(name));
-        std::fs::create_dir_all(&dir.0).map_err(|error| StartError::Io(dir.0.clone(), error))?;
+        private::create_dir_all(&dir.0).map_err(|error| StartError::Io(dir.0.clone(), error))?;
         let mut server = Server {
             builder: self,
             program,
@@ -220,7 +220,7 @@ impl Server {
         let mut command = Command::new(&self.program);
         if let Some(text) = &self.builder.config {
             let file = dir.join("server.conf");
-            std::fs::write(&file, text).map_err(|error| io(&file, error))?;
+            private::write(&file, text).map_err(|error| io(&file, error))?;
             command.arg("-c").arg(file);
         }
         let port = self.port.map_or_else(|| "-1".to_owned(), |port| port.to_string());
@@ -231,7 +231,7 @@ impl Server {
             command.args(["-js", "-sd"]).arg(dir.join("store"));
         }
         let log = self.log_file();
-        let output = File::create(&log).map_err(|error| io(&log, error))?;
+        let output = private::create(&log).map_err(|error| io(&log, error))?;
         let errors = output.try_clone().map_err(|error| io(&log, error))?;
         command
             .args(&self.builder.arguments)

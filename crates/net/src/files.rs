@@ -30,10 +30,29 @@ fn failed_call(error: &io::Error) -> &'static str {
     }
 }
 
-/// Reads a file.
-pub fn read_bytes(path: &str) -> Result<Vec<u8>, FileError> {
-    std::fs::read(path).map_err(|error| FileError::Io {
+fn with_path<T>(path: &str, read: io::Result<T>) -> Result<T, FileError> {
+    read.map_err(|error| FileError::Io {
         path: path.to_owned(),
         error,
     })
+}
+
+/// Reads a file.
+pub fn read_bytes(path: &str) -> Result<Vec<u8>, FileError> {
+    with_path(path, std::fs::read(path))
+}
+
+/// Reads a user's text file.
+pub fn read_text(path: &str) -> Result<String, FileError> {
+    with_path(path, natterjack_files::read_text(path))
+}
+
+/// Returns `path` unless it is a pipe or the like, which would block, or lose its content.
+pub fn regular(path: &str) -> Result<&str, FileError> {
+    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
+        return Err(FileError::NotRegular {
+            path: path.to_owned(),
+        });
+    }
+    Ok(path)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use natterjack_auth::nkey::is_account;
+use natterjack_files::{private, read_text};
 
 const SUFFIX: &str = ".jwt";
 /// Longest JWT file, bytes.
@@ -54,7 +55,7 @@ pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, StoreErr
             continue;
         }
         let path = entry.path();
-        let token = std::fs::read_to_string(&path).map_err(|error| path_error(&path, error))?;
+        let token = read_text(&path).map_err(|error| path_error(&path, error))?;
         tokens.insert(key.to_owned(), token.trim().to_owned());
     }
     Ok(tokens)
@@ -62,7 +63,7 @@ pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, StoreErr
 
 /// JWT of the account `key`.
 pub(super) fn token(folder: &Path, key: &str) -> Option<String> {
-    let token = std::fs::read_to_string(path(folder, key)).ok()?;
+    let token = read_text(path(folder, key)).ok()?;
     Some(token.trim().to_owned())
 }
 
@@ -79,13 +80,9 @@ pub(super) fn save(folder: &Path, key: &str, token: &str, max: Option<usize>) ->
         return Err(StoreError::Full);
     }
     let write = || {
-        create_dir(folder)?;
+        private::create_dir_all(folder)?;
         let temp_path = path.with_extension("new");
-        let mut options = std::fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(&temp_path)?;
+        let mut file = private::create(&temp_path)?;
         file.write_all(token.as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&temp_path, &path)?;
@@ -124,14 +121,6 @@ pub(super) fn expire(folder: &Path, ttl: Duration) {
     }
 }
 
-fn create_dir(folder: &Path) -> std::io::Result<()> {
-    let mut builder = std::fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(folder)
-}
-
 /// Deletes the JWT of the account `key`; without `hard_delete`, renames it instead. A missing file is not an error.
 ///
 /// # Errors
@@ -154,6 +143,14 @@ mod tests {
     use super::*;
 
     const KEY: &str = "ADLGEVANYDKDQ6WYXPNBEGVUURXZY4LLLK5BJPOUDN6NGNXLNH4ATPWR";
+
+    #[test]
+    fn a_token_may_have_a_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(path(dir.path(), KEY), b"\xff\xfea\0\n\0").unwrap();
+        assert_eq!(tokens(dir.path()).unwrap()[KEY], "a");
+        assert_eq!(token(dir.path(), KEY).unwrap(), "a");
+    }
 
     #[test]
     fn tokens_are_kept_until_they_are_removed() {

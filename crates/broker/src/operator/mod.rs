@@ -20,7 +20,7 @@ use natterjack_config::operator::{Written, jetstream};
 use natterjack_config::options::AccountJetStream;
 use natterjack_config::{Settings, StartError};
 use natterjack_net::clock;
-use natterjack_net::files::{FileError, read_bytes};
+use natterjack_net::files::{FileError, read_text};
 use natterjack_net::tls::Endpoint;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -63,8 +63,8 @@ pub enum OperatorError {
 /// Reads an operator JWT, given inline or as a file name. Returns it with its claims.
 fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>), OperatorError> {
     let place = || configured.place.clone();
-    let text = match read_bytes(&configured.text) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+    let text = match read_text(&configured.text) {
+        Ok(text) => text,
         Err(_) if configured.text.starts_with("eyJ") => configured.text.clone(),
         Err(error) => {
             return Err(OperatorError::File {

@@ -37,9 +37,15 @@ fn file_error(path: &Path, error: impl std::fmt::Display) -> ConnectError {
     ConnectError::Tls(format!("{}: {error}", path.display()))
 }
 
+/// Reads a PEM file. The text between its blocks may have any encoding, and a chain that was joined from several files
+/// has the byte-order mark of each.
+fn read_pem(path: &Path) -> Result<String, ConnectError> {
+    let bytes = std::fs::read(path).map_err(|error| file_error(path, error))?;
+    Ok(natterjack_text::decode_lossy(&bytes).replace('\u{feff}', ""))
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
-    let read = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, error))?;
-    let all: Vec<_> = read
+    let all: Vec<_> = CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| file_error(path, error))?;
     if all.is_empty() {
@@ -99,7 +105,8 @@ impl TlsOptions {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
-                let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error))?;
+                let secret = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes())
+                    .map_err(|error| file_error(key, error))?;
                 let secret = provider.key_provider.load_private_key(secret).map_err(tls)?;
                 // rustls's own key check rejects X.509 version 1 certificates.
                 if !natterjack_tls::is_key_of(&*secret, &chain[0]).map_err(|error| tls(error.into()))? {
@@ -130,5 +137,21 @@ impl TlsOptions {
             .map(|item| item.clone().into_owned())
             .collect();
         Ok(Box::new(stream))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_hide_no_certificate() {
+        let chain = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAAEC\r\n-----END CERTIFICATE-----\r\n".repeat(2);
+        let utf16: Vec<u8> = chain.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [chain.as_bytes(), &utf16] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(certificates(file.path()).unwrap().len(), 2);
+        }
     }
 }

@@ -236,10 +236,10 @@ fn decode_entry(stored: StoredEntry) -> Option<Entry> {
 /// Writes a file atomically.
 pub fn write_atomically(path: &Path, content: &[u8]) -> std::io::Result<()> {
     if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+        natterjack_files::private::create_dir_all(folder)?;
     }
     let temp_path = path.with_extension("new");
-    let mut file = std::fs::File::create(&temp_path)?;
+    let mut file = natterjack_files::private::create(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(temp_path, path)

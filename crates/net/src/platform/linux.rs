@@ -5,13 +5,15 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use natterjack_files::read_text;
+
 use super::Platform;
 
 pub(super) struct Linux;
 
 impl Platform for Linux {
     fn resident_bytes(&self) -> u64 {
-        let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+        let statm = read_text("/proc/self/statm").unwrap_or_default();
         let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok());
         pages.unwrap_or(0_u64) * rustix::param::page_size() as u64
     }
@@ -23,15 +25,15 @@ impl Platform for Linux {
     }
 
     fn memory_limit_bytes(&self) -> Option<u64> {
-        let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let cgroups = read_text("/proc/self/cgroup").ok()?;
         // An unlimited group has the text `max`.
-        let limit = |path: &PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
+        let limit = |path: &PathBuf| read_text(path).ok()?.trim().parse().ok();
         cgroup_limit_files(&cgroups).iter().filter_map(limit).min()
     }
 
     fn process_names(&self) -> Vec<(u32, String)> {
         let with_name = |pid| {
-            let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+            let name = read_text(format!("/proc/{pid}/comm")).ok()?;
             Some((pid, name.trim_end().to_owned()))
         };
         pids().filter_map(with_name).collect()

@@ -3,7 +3,7 @@
 use natterjack_config::Tls;
 use sha2::{Digest as _, Sha256};
 
-use crate::files::{FileError, read_bytes};
+use crate::files::{FileError, read_bytes, regular};
 
 /// Polls between attempts with the same files: the cause of a failure may be an OCSP responder that is down.
 const RETRY_POLLS: u64 = 30;
@@ -17,14 +17,8 @@ pub fn paths(tls: &Tls) -> impl Iterator<Item = &str> {
     files.chain(&tls.ca_file).map(String::as_str)
 }
 
-/// Reads a regular file. A pipe would block, or lose its content.
 pub fn read_regular(path: &str) -> Result<Vec<u8>, FileError> {
-    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
-        return Err(FileError::NotRegular {
-            path: path.to_owned(),
-        });
-    }
-    read_bytes(path)
+    read_bytes(regular(path)?)
 }
 
 pub fn fingerprint(tls: &Tls) -> Fingerprint {

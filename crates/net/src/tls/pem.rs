@@ -36,9 +36,15 @@ fn marker<'a>(line: &'a str, word: &str) -> Option<&'a str> {
         .map(str::trim_ascii)
 }
 
+/// The text between blocks may have any encoding. A chain that was joined from several files has the byte-order mark
+/// of each.
+fn text(file: &[u8]) -> String {
+    natterjack_text::decode_lossy(file).replace('\u{feff}', "")
+}
+
 /// All complete blocks of a file.
 pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
-    let text = String::from_utf8_lossy(file);
+    let text = text(file);
     let mut blocks = Vec::new();
     let mut open: Option<(Block, String)> = None;
     for line in text.lines().map(str::trim_ascii) {
@@ -70,7 +76,7 @@ pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
 
 /// Whether `file` has a truncated or corrupt block.
 pub fn is_incomplete(file: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(file);
+    let text = text(file);
     let begun = text
         .lines()
         .filter(|line| line.trim_ascii().starts_with("-----BEGIN"));
@@ -108,5 +114,14 @@ mod tests {
         ];
         assert_eq!(read, wanted);
         assert!(explain_missing_block("x", &[0x30, 0x77, 0x82]).contains("DER"));
+    }
+
+    #[test]
+    fn byte_order_marks_hide_no_block() {
+        let chain = "\u{feff}-----BEGIN A-----\r\nAAEC\r\n-----END A-----\r\n".repeat(2);
+        let utf16: Vec<u8> = chain.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in [chain.as_bytes(), &utf16] {
+            assert_eq!((blocks(file).len(), is_incomplete(file)), (2, false));
+        }
     }
 }

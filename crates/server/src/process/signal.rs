@@ -129,7 +129,8 @@ fn resolve(target: &str) -> Result<Vec<i32>, SendError> {
         if let Ok(pid) = target.parse() {
             return Ok(vec![pid]);
         }
-        let text = std::fs::read_to_string(target).map_err(|e| SendError::PidFile(target.to_owned(), e))?;
+        let text =
+            natterjack_files::read_text(target).map_err(|e| SendError::PidFile(target.to_owned(), e))?;
         let pid = text.trim().parse();
         return Ok(vec![
             pid.map_err(|_| SendError::InvalidPid(text.trim().to_owned()))?,

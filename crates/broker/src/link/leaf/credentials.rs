@@ -2,10 +2,9 @@
 
 use std::io;
 
-/// The text of the file at `path`, without a byte-order mark.
+/// The text of the file at `path`.
 pub(super) fn read(path: &str) -> io::Result<String> {
-    let text = std::fs::read_to_string(expand(path, |name| std::env::var(name).ok()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    natterjack_files::read_text(expand(path, |name| std::env::var(name).ok()))
 }
 
 /// Expands `~` and environment variables in `path`. Unset variables are left as written.

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use natterjack_auth::oidc::{Discovery, DiscoveryError, KeySet, KeySetError, Url};
 use natterjack_config::oidc::{KeySource, OidcProvider};
-use natterjack_net::files::FileError;
+use natterjack_net::files::{FileError, read_text, regular};
 use natterjack_net::http::{self, HttpError};
-use natterjack_net::tls::changes::read_regular;
 use natterjack_net::tls::{Endpoint, LoadError};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
@@ -70,16 +69,17 @@ pub fn check_files(providers: &[OidcProvider]) -> Result<(), FilesError> {
 }
 
 fn read_keys(path: &str) -> Result<KeySet, FetchError> {
-    KeySet::parse(&read_regular(path)?).map_err(|error| FetchError::Keys(path.to_owned(), error))
+    KeySet::parse(read_text(regular(path)?)?.as_bytes())
+        .map_err(|error| FetchError::Keys(path.to_owned(), error))
 }
 
 fn read_bearer(path: &str) -> Result<String, FetchError> {
-    let file = read_regular(path)?;
+    let file = read_text(regular(path)?)?;
     let token = file.trim_ascii();
-    if token.is_empty() || !token.iter().all(u8::is_ascii_graphic) {
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(FetchError::Bearer(path.to_owned()));
     }
-    Ok(String::from_utf8_lossy(token).into_owned())
+    Ok(token.to_owned())
 }
 
 /// The credentials for one fetch. They are read each time, since Kubernetes replaces their files.
@@ -120,7 +120,7 @@ impl Client {
 
 /// A URL for the log. Its query may hold a secret.
 fn without_query(url: &Url) -> String {
-    url.as_str().split('?').next().unwrap_or_default().to_owned()
+    natterjack_config::redact_url(url.as_str(), "xxxxx")
 }
 
 async fn in_time<T>(fetch: impl Future<Output = Result<T, FetchError>>) -> Result<T, FetchError> {
@@ -156,4 +156,26 @@ pub(super) async fn endpoints(provider: &OidcProvider) -> Result<Discovery, Fetc
             .await
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_may_have_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str().unwrap();
+        let save = |text: &str| {
+            let bytes: Vec<u8> = format!("\u{feff}{text}\r\n")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect();
+            std::fs::write(path, bytes).unwrap();
+        };
+        save("t0ken");
+        assert_eq!(read_bearer(path).unwrap(), "t0ken");
+        save(r#"{"keys": []}"#);
+        assert!(read_keys(path).unwrap().is_empty());
+    }
 }

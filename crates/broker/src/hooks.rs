@@ -48,6 +48,9 @@ pub trait JetStreamHooks: Debug + Send + Sync {
     /// The stream that captures `subject`, if another server can take over as its leader.
     fn replicated_stream_for(&self, account: &str, subject: &[u8]) -> Option<Arc<ReplicatedStream>>;
 
+    /// The name of the stream that captures `subject` and acknowledges its messages, whether or not it is online.
+    fn acknowledging_stream(&self, account: &str, subject: &[u8]) -> Option<Arc<str>>;
+
     /// Whether the stream with the raft group `group` still exists, is replicated, and has a quorum online.
     fn expects_leader(&self, group: u64) -> bool;
 

@@ -28,6 +28,7 @@ use natterjack_broker::conn::{CloseReason, Conn};
 use natterjack_broker::mqtt::MqttHooks;
 use natterjack_broker::preempt;
 use natterjack_broker::router::dispatcher::Dispatcher;
+use natterjack_broker::router::message::Routed;
 use natterjack_config::Tls;
 use natterjack_mqtt::message::Message;
 use natterjack_net::format::seconds;
@@ -105,15 +106,16 @@ impl MqttHooks for Mqtt {
         admit(broker, &self, io, address, uses_reserved_fd);
     }
 
-    fn store(
+    fn publish(
         &self,
         dispatcher: &mut Dispatcher,
+        live: &Routed<'_>,
         message: &Message<'_>,
         user: Option<String>,
         reply: Option<&[u8]>,
     ) {
         let account = self.account(&dispatcher.broker, &dispatcher.account);
-        from_nats::submit(&account, dispatcher, message, user, reply);
+        from_nats::submit(&account, dispatcher, live, message, user, reply);
     }
 }
 

@@ -5,8 +5,23 @@ use natterjack_mqtt::{QoS, sparkplug};
 
 use crate::host::{Backend, Failure, FailureKind, Request, Routing};
 
-/// The ids of the requests that store a message's retained and queued copies.
-pub type Stores = [Option<u64>; 2];
+/// The ids of the requests that store a message's retained, queued and captured copies.
+pub type Stores = [Option<u64>; 3];
+
+pub const NONE: Stores = [None; 3];
+
+/// How a message reaches a stream of the account that captures its subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Capturing {
+    /// Like any subscriber, if there is such a stream.
+    Unconfirmed,
+    /// Its answer is one of the [`Stores`].
+    Send,
+    /// The message is queued for sessions only after the stream has it.
+    Wait,
+    /// The same for a message that may have been routed before.
+    Repeat,
+}
 
 /// Sends a request to a stream, which is created again if it was deleted.
 pub(crate) async fn send(backend: &mut impl Backend, request: &Request<'_>) -> Result<u64, Failure> {
@@ -105,9 +120,18 @@ pub(crate) async fn publish(
     message: &Message<'_>,
     routing: Routing<'_>,
     user: Option<&str>,
+    capturing: Capturing,
 ) -> Result<Stores, Failure> {
     let retained = retain(backend, message, user).await;
-    backend.route(message, routing);
+    let mut captured = None;
+    match capturing {
+        Capturing::Unconfirmed => backend.route(message, routing),
+        Capturing::Send => captured = Some(backend.send_to_stream(message, routing)),
+        Capturing::Wait | Capturing::Repeat => {
+            let is_repeat = capturing == Capturing::Repeat;
+            backend.call_stream(message, routing, is_repeat).await?;
+        }
+    }
     let queued = enqueue(backend, message).await;
-    Ok([retained?, queued?])
+    Ok([retained?, queued?, captured])
 }

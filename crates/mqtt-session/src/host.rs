@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Arguments;
+use std::sync::Arc;
 
 use natterjack_config::mqtt::Mqtt;
 use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
@@ -224,6 +225,14 @@ impl Failure {
     pub fn timeout() -> Self {
         Self::new(FailureKind::Unavailable, "timeout")
     }
+
+    #[must_use]
+    pub fn no_answer_from(stream: &str) -> Self {
+        Self::new(
+            FailureKind::Unavailable,
+            format!("stream {stream:?} is not available"),
+        )
+    }
 }
 
 pub type Response = Result<Reply, Failure>;
@@ -263,6 +272,14 @@ pub struct Routing<'a> {
     pub reply: Option<&'a [u8]>,
 }
 
+/// A stream of the account that captures a subject, and acknowledges its messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Capture {
+    pub stream: Arc<str>,
+    /// `None` without a leader. Changes with the leader, and with the connection to it.
+    pub leader: Option<u64>,
+}
+
 /// One task's access to the clock, the router and the JetStream of an account.
 pub trait Backend {
     /// Monotonic time.
@@ -297,6 +314,14 @@ pub trait Backend {
     /// Whether the account's `sender_header` lists `subject`.
     fn names_sender(&self, subject: &[u8]) -> bool;
     fn route(&mut self, message: &Message<'_>, routing: Routing<'_>);
+    /// The stream that captures `subject`, even if it is offline.
+    fn capture(&mut self, subject: &[u8]) -> Option<Capture>;
+    /// Routes a message that a stream captures. Returns the id of the event with that stream's answer.
+    fn send_to_stream(&mut self, message: &Message<'_>, routing: Routing<'_>) -> u64;
+    /// The same, but waits for a leader and its answer up to the API timeout. The next leader gets the message again, so
+    /// it needs an id. Other subscribers get it once, and not at all if it `is_repeat`.
+    async fn call_stream(&mut self, message: &Message<'_>, routing: Routing<'_>, is_repeat: bool)
+    -> Response;
     /// Schedules the removal of the deletion marker on `subject` from the retained messages.
     fn remove_marker_later(&mut self, subject: &[u8]);
 

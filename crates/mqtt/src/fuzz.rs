@@ -104,7 +104,7 @@ pub(crate) fn check_properties(properties: &Properties) {
         properties: &lines,
         ..Message::default()
     }
-    .write_live_headers(&mut headers);
+    .write_live_headers(&mut headers, false);
     assert_eq!(
         property_lines(&headers),
         lines,

@@ -71,10 +71,13 @@ impl Message<'_> {
         out
     }
 
-    /// Appends the header block of the copy that is routed to subscribers.
-    pub fn write_live_headers(&self, out: &mut Vec<u8>) {
+    /// Appends the header block of the copy that is routed to subscribers. If a stream is known to capture it, it has the id.
+    pub fn write_live_headers(&self, out: &mut Vec<u8>, is_captured: bool) {
         self.start_headers(out);
         self.push_flags(out);
+        if let Some(id) = self.id.filter(|_| is_captured) {
+            push(out, "Nats-Msg-Id", id);
+        }
         finish(out);
     }
 

@@ -137,18 +137,18 @@ fn route_and_store(dispatcher: &mut Dispatcher, settings: &Mqtt, message: &Route
     headers::finish(&mut body);
     let headers_len = body.len();
     body.extend_from_slice(message.payload());
-    dispatcher.route(&Routed {
+    let live = Routed {
         reply: None,
         headers_len,
         body: &body,
         shared: None,
         ..*message
-    });
+    };
     let user = message
         .from
         .filter(|_| retain)
         .and_then(|conn| conn.state.lock().user.clone());
-    hooks.store(dispatcher, &copy, user, message.reply);
+    hooks.publish(dispatcher, &live, &copy, user, message.reply);
     true
 }
 

@@ -8,6 +8,7 @@ use natterjack_auth::Verdict;
 use natterjack_broker::active_config::ActiveConfig;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::{CloseReason, Conn};
+use natterjack_broker::mqtt::capture::AckReply;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Role, Routed};
 use natterjack_broker::router::sub::Sub;
@@ -121,14 +122,14 @@ impl MqttLogin {
         self.session.rate_due_ns()
     }
 
-    /// Routes a message as the client's.
-    pub fn route(&mut self, message: &Routed<'_>) {
+    /// Routes a message as the client's. `ack` is its reply subject if a stream captures it.
+    pub fn route(&mut self, message: &Routed<'_>, ack: Option<AckReply<'_>>) {
         let session = &mut self.session;
         session.received.add(message.body.len());
-        session.dispatcher.route(&Routed {
-            from: Some(&session.conn),
-            ..*message
-        });
+        let from = Some(&session.conn);
+        session
+            .dispatcher
+            .route_with_ack(&Routed { from, ..*message }, ack);
     }
 
     /// Checks the permission to subscribe to `subject`, without logging.

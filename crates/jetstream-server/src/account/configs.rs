@@ -8,10 +8,13 @@ use std::sync::Arc;
 use natterjack_broker::preempt;
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::stream::{Context, Streams};
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::extensions::tier::{StreamPolicy, TierSettings};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
-use natterjack_subject::sublist::{Sublist, Subscriber};
+use natterjack_subject::sublist::{MatchSet, Sublist, Subscriber};
 use parking_lot::Mutex;
+
+use super::JsAccount;
 
 /// One of a stream's subjects.
 #[derive(Debug, Clone)]
@@ -20,6 +23,8 @@ struct StreamSubject {
     /// Position in the stream's subject list.
     index: usize,
     subject: Box<[u8]>,
+    /// The name of the stream, if it answers publishers.
+    acknowledged_by: Option<Arc<str>>,
 }
 
 impl Subscriber for StreamSubject {
@@ -39,6 +44,8 @@ impl Subscriber for StreamSubject {
 }
 
 fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = StreamSubject> {
+    let name: Option<Arc<str>> =
+        (!config.no_ack && !is_incoming(config)).then(|| config.name.as_str().into());
     config
         .subjects
         .iter()
@@ -47,6 +54,7 @@ fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = StreamSub
             group,
             index,
             subject: subject.as_bytes().into(),
+            acknowledged_by: name.clone(),
         })
 }
 
@@ -60,7 +68,7 @@ struct Change {
     current: Option<Entry>,
 }
 
-/// The subjects of all streams. Only a check for overlaps updates the trie, since that can take long, and configs are
+/// The subjects of all streams. Only a lookup updates the trie, since that can take long, and configs are
 /// recorded under locks that other accounts need.
 #[derive(Debug)]
 struct Subjects {
@@ -87,9 +95,7 @@ impl Subjects {
         }
     }
 
-    /// Whether one of `wanted` overlaps with a subject of a stream whose group is not `except`.
-    fn overlaps(&self, wanted: &[String], except: Option<u64>) -> bool {
-        let mut trie = self.trie.write();
+    fn apply_changes(&self, trie: &mut Sublist<StreamSubject>) {
         let changes = std::mem::take(&mut *self.changes.lock());
         for (group, config) in changes.values().filter_map(|change| change.indexed.as_ref()) {
             for entry in subjects(*group, config) {
@@ -102,6 +108,22 @@ impl Subjects {
                 let _invalid = trie.insert(entry);
             }
         }
+    }
+
+    fn acknowledging_stream(&self, subject: &[u8]) -> Option<Arc<str>> {
+        let has_changes = !self.changes.lock().is_empty();
+        if has_changes {
+            self.apply_changes(&mut self.trie.write());
+        }
+        let mut found = MatchSet::default();
+        self.trie.read().match_into(subject, &mut found);
+        found.plain.into_iter().find_map(|entry| entry.acknowledged_by)
+    }
+
+    /// Whether one of `wanted` overlaps with a subject of a stream whose group is not `except`.
+    fn overlaps(&self, wanted: &[String], except: Option<u64>) -> bool {
+        let mut trie = self.trie.write();
+        self.apply_changes(&mut trie);
         wanted.iter().any(|subject| {
             let mut found = false;
             trie.overlapping(subject.as_bytes(), &mut |entry| {
@@ -152,6 +174,21 @@ impl ConfigIndex {
             .filter(|(_, excluded)| excluded.storage == storage);
         self.reserved[storage_index(storage)]
             - excluded.map_or(0, |(_, excluded)| i128::from(excluded.max_bytes.max(0)))
+    }
+}
+
+impl JsAccount {
+    /// The name of the stream that captures `subject` and answers its publishers.
+    pub(crate) fn acknowledging_stream(&self, subject: &[u8]) -> Option<Arc<str>> {
+        let index = if self.jetstream.is_clustered() {
+            &self.assigned_configs
+        } else {
+            &self.local_configs
+        };
+        let subjects = Arc::clone(&index.read().subjects);
+        subjects
+            .acknowledging_stream(subject)
+            .filter(|_| self.is_enabled())
     }
 }
 

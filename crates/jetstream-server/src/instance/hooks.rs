@@ -71,6 +71,10 @@ impl JetStreamHooks for JetStream {
         is_replicated.then(|| replicated(stream))
     }
 
+    fn acknowledging_stream(&self, account: &str, subject: &[u8]) -> Option<Arc<str>> {
+        self.account(account)?.acknowledging_stream(subject)
+    }
+
     fn led_stream(&self, account: &str, name: &str) -> Option<LedStream> {
         let stream = self
             .account(account)?

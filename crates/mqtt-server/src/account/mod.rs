@@ -14,6 +14,7 @@ use natterjack_broker::mqtt::domain;
 use natterjack_mqtt_session::host::Counter;
 use natterjack_mqtt_session::record::hash;
 use natterjack_mqtt_session::sweep::Summary;
+use natterjack_subject::names::nuid;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -32,6 +33,8 @@ pub(crate) struct MqttAccount {
     /// Hash of this server's name.
     pub(crate) origin: String,
     pub(crate) session_prefix: String,
+    /// Part of the reply subjects for the streams that capture topics.
+    ack_secret: String,
     pub(crate) holders: Holders,
     /// The inboxes of the requesters, by their ids.
     pub(crate) inboxes: Mutex<HashMap<u64, Arc<Inbox>>>,
@@ -65,6 +68,7 @@ impl MqttAccount {
             account: Arc::clone(account),
             origin: hash(&broker.name),
             session_prefix: domain::session_prefix(&broker.config.load(), &account.name),
+            ack_secret: nuid(&mut rand::random),
             holders: Holders::default(),
             inboxes: Mutex::default(),
             subscribing: Arc::default(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use natterjack_broker::mqtt::capture::{ACK_PREFIX, AckReply};
 use natterjack_broker::mqtt::from_nats::acknowledge;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Role, Routed};
@@ -13,6 +14,7 @@ use natterjack_mqtt_session::sweep::SILENCE_MS;
 use natterjack_net::spawn::spawn_isolated;
 
 use super::MqttAccount;
+use crate::jetstream::capture::Acks;
 use crate::jetstream::inbox::{Item, OwnedMessage, put};
 use crate::jetstream::now_ms;
 
@@ -31,6 +33,25 @@ impl MqttAccount {
     /// The reply subject for request `number` of the requester `id`.
     pub(crate) fn reply_subject(&self, id: u64, number: u64) -> String {
         format!("{PREFIX}{}.{id}.{number}", self.origin)
+    }
+
+    /// The same for a message that a stream of the account captures.
+    pub(crate) fn ack_reply(&self, requester: u64, request: u64) -> AckReply<'_> {
+        AckReply {
+            secret: &self.ack_secret,
+            requester,
+            request,
+            is_repeat: false,
+            answers: None,
+        }
+    }
+
+    /// Passes the response to `request` to the requester `id`. Returns whether that still exists.
+    pub(crate) fn respond(&self, id: u64, request: u64, response: OwnedMessage) -> bool {
+        let inbox = self.inboxes.lock().get(&id).cloned();
+        inbox
+            .map(|inbox| put(&inbox, Item::Response(request, response)))
+            .is_some()
     }
 
     /// The subject of the sweeper of the account's sessions.
@@ -53,7 +74,11 @@ pub(crate) fn reply_of<'a>(message: &Routed<'a>) -> Option<&'a [u8]> {
 
 pub(super) fn subscribe(state: &Arc<MqttAccount>) {
     let own = || Arc::clone(state);
-    let services: [(String, Arc<dyn Service>); 5] = [
+    let services: [(String, Arc<dyn Service>); 6] = [
+        (
+            format!("{ACK_PREFIX}{}.>", state.ack_secret),
+            Arc::new(Acks(own())),
+        ),
         (server_subject(&state.origin, "*.*"), Arc::new(Responses(own()))),
         (
             server_subject(&state.origin, "*"),
@@ -84,10 +109,7 @@ impl Service for Responses {
         let (Some(request), Some(id)) = (number(), number()) else {
             return false;
         };
-        let inbox = self.0.inboxes.lock().get(&id).cloned();
-        let Some(inbox) = inbox else { return false };
-        put(&inbox, Item::Response(request, OwnedMessage::new(message)));
-        true
+        self.0.respond(id, request, OwnedMessage::new(message))
     }
 }
 

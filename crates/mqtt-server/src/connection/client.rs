@@ -7,6 +7,7 @@ use natterjack_auth::access::{Action, Party, decide};
 use natterjack_broker::active_config::ActiveConfig;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::Conn;
+use natterjack_broker::mqtt::capture::AckReply;
 use natterjack_broker::mqtt::receiver::{Receiver, Unsent};
 use natterjack_broker::mqtt::subscriber::Subscriber;
 use natterjack_broker::mqtt::trace;
@@ -84,8 +85,8 @@ impl Port for Connection {
         self.conn().label()
     }
 
-    fn route(&mut self, message: &Routed<'_>) {
-        self.login.route(message);
+    fn route(&mut self, message: &Routed<'_>, ack: Option<AckReply<'_>>) {
+        self.login.route(message, ack);
     }
 
     async fn flush(&mut self) {

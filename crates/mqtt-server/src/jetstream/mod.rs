@@ -1,6 +1,7 @@
 //! A task's access to the JetStream of an account. Requests go through the router, since a stream may be on another
 //! server or in another domain.
 
+pub(crate) mod capture;
 pub(crate) mod inbox;
 mod legacy;
 pub(crate) mod streams;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use natterjack_broker::active_config::ActiveConfig;
 use natterjack_broker::broker::Broker;
+use natterjack_broker::mqtt::capture::{AckReply, find};
 use natterjack_broker::mqtt::domain;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::{Role, Routed};
@@ -21,7 +23,7 @@ use natterjack_broker::router::sub::Sub;
 use natterjack_config::mqtt::Mqtt;
 use natterjack_mqtt::message::Message;
 use natterjack_mqtt_session::host::{
-    Backend, Counter, Event, Failure, FailureKind, Reply, Request, Response, Routing, StoredMessage,
+    Backend, Capture, Counter, Event, Failure, FailureKind, Reply, Request, Response, Routing, StoredMessage,
 };
 use natterjack_net::clock;
 use natterjack_subject::names::nuid;
@@ -54,8 +56,8 @@ pub(crate) trait Port: Send {
     fn config(&self) -> &ActiveConfig;
     /// Names the task in log lines.
     fn label(&self) -> String;
-    /// Routes a message of the task's own.
-    fn route(&mut self, message: &Routed<'_>);
+    /// Routes a message of the task's own. `ack` is its reply subject if a stream captures it.
+    fn route(&mut self, message: &Routed<'_>, ack: Option<AckReply<'_>>);
     /// Writes what is queued for connections, and waits if its receivers cannot keep up.
     fn flush(&mut self) -> impl Future<Output = ()> + Send;
 }
@@ -80,8 +82,8 @@ impl Port for Internal {
         format!("MQTT of account {:?}", self.dispatcher.account.name)
     }
 
-    fn route(&mut self, message: &Routed<'_>) {
-        self.dispatcher.route(message);
+    fn route(&mut self, message: &Routed<'_>, ack: Option<AckReply<'_>>) {
+        self.dispatcher.route_with_ack(message, ack);
     }
 
     async fn flush(&mut self) {
@@ -96,7 +98,7 @@ pub(crate) struct Requester<P> {
     pub(crate) account: Arc<MqttAccount>,
     pub(crate) inbox: Arc<Inbox>,
     /// Takes the place of a connection id in reply subjects.
-    id: u64,
+    pub(crate) id: u64,
     last_request: u64,
     items: VecDeque<Item>,
     batches: Vec<(u64, Vec<StoredMessage>)>,
@@ -209,6 +211,31 @@ impl<P: Port> Requester<P> {
             request.headers,
             &request.payload,
         )
+    }
+
+    fn route_live(&mut self, message: &Message<'_>, routing: Routing<'_>, ack: Option<AckReply<'_>>) {
+        let mut body = std::mem::take(&mut self.body);
+        message.write_live_headers(&mut body, ack.is_some());
+        let headers_len = body.len();
+        body.extend_from_slice(message.payload);
+        let role = if routing.is_restricted {
+            Role::Output
+        } else {
+            Role::Request
+        };
+        let live = Routed {
+            subject: message.subject,
+            reply: routing.reply,
+            headers_len,
+            body: &body,
+            role,
+            ..Routed::default()
+        };
+        self.port.route(&live, ack);
+        if body.capacity() <= BODY_BYTES_MAX {
+            body.clear();
+            self.body = body;
+        }
     }
 
     fn fetch_items(&mut self) {
@@ -482,27 +509,26 @@ impl<P: Port> Backend for Requester<P> {
     }
 
     fn route(&mut self, message: &Message<'_>, routing: Routing<'_>) {
-        let mut body = std::mem::take(&mut self.body);
-        message.write_live_headers(&mut body);
-        let headers_len = body.len();
-        body.extend_from_slice(message.payload);
-        let role = if routing.is_restricted {
-            Role::Output
-        } else {
-            Role::Request
-        };
-        self.port.route(&Routed {
-            subject: message.subject,
-            reply: routing.reply,
-            headers_len,
-            body: &body,
-            role,
-            ..Routed::default()
-        });
-        if body.capacity() <= BODY_BYTES_MAX {
-            body.clear();
-            self.body = body;
-        }
+        self.route_live(message, routing, None);
+    }
+
+    fn capture(&mut self, subject: &[u8]) -> Option<Capture> {
+        find(self.port.dispatcher(), subject).map(|(stream, leader)| Capture { stream, leader })
+    }
+
+    fn send_to_stream(&mut self, message: &Message<'_>, routing: Routing<'_>) -> u64 {
+        let id = self.next_id(Form::Captured);
+        self.send_captured(id, message, routing, false);
+        id
+    }
+
+    async fn call_stream(
+        &mut self,
+        message: &Message<'_>,
+        routing: Routing<'_>,
+        is_repeat: bool,
+    ) -> Response {
+        Box::pin(self.call_captured(message, routing, is_repeat)).await
     }
 
     fn remove_marker_later(&mut self, subject: &[u8]) {

@@ -35,10 +35,12 @@ pub(super) enum Form {
     Consumer,
     Consumers,
     Connected,
+    /// The PubAck of a stream that captures a topic.
+    Captured,
 }
 
 impl Form {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::PubAck,
         Self::Message,
         Self::Batch,
@@ -47,15 +49,16 @@ impl Form {
         Self::Consumer,
         Self::Consumers,
         Self::Connected,
+        Self::Captured,
     ];
 
     /// The id of the request `number`.
     pub(super) const fn id(self, number: u64) -> u64 {
-        number << 3 | self as u64
+        number << 4 | self as u64
     }
 
-    pub(super) const fn of(id: u64) -> Self {
-        Self::ALL[(id & 7) as usize]
+    pub(super) fn of(id: u64) -> Self {
+        Self::ALL.get((id & 15) as usize).copied().unwrap_or(Self::Done)
     }
 }
 
@@ -328,6 +331,16 @@ pub(super) fn decode(form: Form, response: &OwnedMessage) -> Response {
                 .map_or(Ok(Reply::Sequence(ack.seq)), |error| Err(failure(&error))),
             Err(error) => check(response).and_then(|()| Err(unreadable(error))),
         },
+        Form::Captured => decode(Form::PubAck, response).map_err(|failure| {
+            // Unlike in `$MQTT_qos2in`, the limit of a subject is no sign of another writer.
+            let kind = if failure.kind == FailureKind::Conflict {
+                FailureKind::Full
+            } else {
+                failure.kind
+            };
+            let ack = json::from_slice::<pub_ack::Received>(&response.payload).unwrap_or_default();
+            Failure::new(kind, format!("stream {:?}: {failure}", ack.stream))
+        }),
         Form::Message => decode_message(response).map(|messages| Reply::Messages {
             has_more: !messages.is_empty(),
             messages,

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use natterjack_mqtt::encode::{self, Delivery};
 use natterjack_mqtt::v5::encode::Control;
+use natterjack_mqtt::v5::reason::QUOTA_EXCEEDED;
 use natterjack_mqtt::{QoS, topic};
 
+use super::jetstream::Telemetry;
 use super::{Phase, Random, SERVERS, World};
 
 const TOPICS: [&str; 5] = ["a", "a/1", "a/2", "b", "work"];
@@ -50,6 +52,12 @@ pub(super) struct Published {
     is_released: bool,
 }
 
+impl Published {
+    fn is_captured(&self) -> bool {
+        self.qos > QoS::AtMostOnce && Telemetry::captures(&topic::to_subject(self.topic).unwrap())
+    }
+}
+
 #[derive(Debug)]
 struct Subscription {
     qos: QoS,
@@ -69,8 +77,8 @@ struct State {
     /// Identifiers of received QoS 2 messages that are not released, and the socket if the message is a retained one.
     unreleased: BTreeMap<u16, Option<usize>>,
     received: BTreeSet<usize>,
-    /// The latest message from each publisher with each QoS.
-    latest: BTreeMap<(usize, QoS), usize>,
+    /// The latest message from each publisher with each QoS, and whether it is published before its PUBREL.
+    latest: BTreeMap<(usize, QoS, bool), usize>,
 }
 
 #[derive(Debug)]
@@ -329,6 +337,14 @@ impl Device {
                 self.send(world, encode::PUBCOMP, &[&id.to_be_bytes()]);
             }
             Control::Ack {
+                id,
+                reason: QUOTA_EXCEEDED,
+                ..
+            } => {
+                assert!(self.is_v5, "MQTT 3.1.1 has no reason codes");
+                self.state.outbound.remove(&id).unwrap();
+            }
+            Control::Ack {
                 kind: encode::PUBREC,
                 id,
                 ..
@@ -374,7 +390,9 @@ impl Device {
             return;
         }
         // A connection that its publisher has given up may still publish a copy.
-        let acknowledged_ms = message.acknowledged_ms.filter(|_| world.routed[payload] == 1);
+        let acknowledged_ms = message
+            .acknowledged_ms
+            .filter(|_| world.routed.get(payload) <= Some(&1));
         let is_wanted = |(filter, own): (&&str, &Subscription)| {
             matches(filter, message.topic) && acknowledged_ms.is_none_or(|at_ms| at_ms >= own.sent_ms)
         };
@@ -400,7 +418,11 @@ impl Device {
             .filter_map(|(_, own)| own.granted_ms)
             .any(|at_ms| at_ms < message.sent_ms)
         {
-            let before = self.state.latest.insert((message.publisher, message.qos), number);
+            let is_early = message.qos == QoS::ExactlyOnce && message.is_captured();
+            let before = self
+                .state
+                .latest
+                .insert((message.publisher, message.qos, is_early), number);
             assert!(
                 before < Some(number),
                 "device {} has {number} after {before:?}",
@@ -408,6 +430,45 @@ impl Device {
             );
         }
     }
+}
+
+/// Checks that the stream has every message that its publisher has forgotten, in order, and those with QoS 2 once.
+pub(super) fn check_telemetry(world: &World) {
+    let (stream, mut stored, mut latest) = (&world.jetstream.telemetry, BTreeSet::new(), BTreeMap::new());
+    for payload in &stream.payloads {
+        let Ok(number) = str::from_utf8(payload).unwrap().parse::<usize>() else {
+            continue;
+        };
+        let message = &world.published[number];
+        if !stored.insert(number) {
+            assert!(message.qos < QoS::ExactlyOnce, "the stream has {number} twice");
+        } else if !stream.refused.contains(payload) {
+            let before = latest.insert((message.publisher, message.qos), number);
+            assert!(before < Some(number), "the stream has {number} after {before:?}");
+        }
+    }
+    for (number, message) in world.published.iter().enumerate() {
+        let is_forgotten = message.is_released || message.acknowledged_ms.is_some();
+        assert!(
+            !message.is_captured() || !is_forgotten || stored.contains(&number),
+            "the stream lacks {number}"
+        );
+        // A refusal ends the exchange, so a device that misses it starts a new one.
+        let payload = number.to_string().into_bytes();
+        let routed = world
+            .routed
+            .get(&payload)
+            .filter(|_| !stream.refused.contains(&payload));
+        assert!(
+            !message.is_captured() || message.qos < QoS::ExactlyOnce || routed <= Some(&1),
+            "{number} was routed twice"
+        );
+    }
+    assert!(
+        stored.len() > 100,
+        "the stream has only {} messages",
+        stored.len()
+    );
 }
 
 /// Checks that every acknowledged message has reached those who had subscribed to it.
@@ -430,7 +491,7 @@ pub(super) fn check_deliveries(world: &World, devices: &[Device]) {
             "{number} was routed twice"
         );
         assert!(
-            message.qos != QoS::ExactlyOnce || message.is_released || routed == 0,
+            message.qos != QoS::ExactlyOnce || message.is_released || routed == 0 || message.is_captured(),
             "{number} was routed unreleased"
         );
         if message.acknowledged_ms.is_none() {

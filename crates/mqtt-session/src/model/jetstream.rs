@@ -34,12 +34,55 @@ struct Consumer {
     pulls: VecDeque<(String, usize, u64)>,
 }
 
+/// A stream of the account, which captures some of the topics.
+#[derive(Debug, Default)]
+pub(super) struct Telemetry {
+    /// Counts the leader changes. What was sent to an earlier leader is lost.
+    pub(super) term: u64,
+    /// When the leader of this term takes over.
+    pub(super) elected_ms: u64,
+    /// It refuses messages until then.
+    pub(super) full_until_ms: u64,
+    pub(super) payloads: Vec<Vec<u8>>,
+    /// The payloads that it has refused at least once.
+    pub(super) refused: BTreeSet<Vec<u8>>,
+    ids: BTreeSet<Vec<u8>>,
+}
+
+impl Telemetry {
+    pub(super) fn captures(subject: &[u8]) -> bool {
+        [&b"a.2"[..], b"b", b"wills"].contains(&subject)
+    }
+
+    /// Stores `message`, which was sent to the leader of `term`.
+    pub(super) fn operation(term: u64, message: &Message<'_>) -> Operation {
+        let (payload, id) = (message.payload.to_vec(), message.id.map(<[u8]>::to_vec));
+        Box::new(move |jetstream| {
+            let stream = &mut jetstream.telemetry;
+            if term != stream.term {
+                return None;
+            }
+            if id.as_ref().is_some_and(|id| stream.ids.contains(id)) {
+                return Some(Ok(Reply::Duplicate(1)));
+            }
+            if jetstream.now_ms < stream.full_until_ms {
+                stream.refused.insert(payload);
+                return Some(fail(FailureKind::Full));
+            }
+            stream.ids.extend(id);
+            stream.payloads.push(payload);
+            Some(Ok(Reply::Sequence(1)))
+        })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct JetStream {
     pub(super) now_ms: u64,
     messages: BTreeMap<Stream, BTreeMap<u64, StoredMessage>>,
     last_sequences: BTreeMap<Stream, u64>,
-    ids: BTreeSet<(Stream, Vec<u8>)>,
+    ids: BTreeMap<(Stream, Vec<u8>), u64>,
+    pub(super) telemetry: Telemetry,
     consumers: BTreeMap<String, Consumer>,
 }
 
@@ -152,6 +195,10 @@ impl JetStream {
             self.messages.entry(stream).or_default(),
             Headers::new(&message.headers),
         );
+        let id = headers.get("Nats-Msg-Id").map(|id| (stream, id.to_vec()));
+        if let Some(sequence) = id.as_ref().and_then(|id| self.ids.get(id)) {
+            return Ok(Reply::Duplicate(*sequence));
+        }
         if !matches!(stream, Stream::Messages | Stream::Releases) {
             let last = messages
                 .values()
@@ -166,14 +213,10 @@ impl JetStream {
             messages.remove(&last);
         }
         let last = self.last_sequences.entry(stream).or_default();
-        if headers
-            .get("Nats-Msg-Id")
-            .is_none_or(|id| self.ids.insert((stream, id.to_vec())))
-        {
-            *last += 1;
-            (message.sequence, message.time_ms) = (*last, self.now_ms);
-            messages.insert(*last, message);
-        }
+        *last += 1;
+        (message.sequence, message.time_ms) = (*last, self.now_ms);
+        messages.insert(*last, message);
+        self.ids.extend(id.map(|id| (id, *last)));
         Ok(Reply::Sequence(*last))
     }
 

@@ -1,5 +1,6 @@
 //! A seeded model test. Real sessions and a real sweeper run on three servers against a model of JetStream. Devices
-//! publish and subscribe with all QoS levels while connections break, are taken over, and servers crash.
+//! publish and subscribe with all QoS levels while connections break, are taken over, and servers crash. A stream captures
+//! some topics, and loses its leader or fills up.
 //!
 //! `MQTT_SEEDS=5000 cargo test -p natterjack-mqtt-session model` runs more seeds, and `MQTT_SEED` a single one.
 
@@ -150,6 +151,7 @@ fn check(seed: u64) {
     run.run_phase(Phase::Faults);
     run.run_phase(Phase::Calm);
     device::check_deliveries(&run.world.borrow(), &run.devices);
+    device::check_telemetry(&run.world.borrow());
     run.run_phase(Phase::Farewell);
     let world = run.world.borrow();
     for (number, socket) in world.sockets.iter().enumerate() {
@@ -157,6 +159,11 @@ fn check(seed: u64) {
         assert!(
             count > 0 || !socket.is_accepted || socket.has_left,
             "the will of connection {number} is missing"
+        );
+        let (stream, will) = (&world.jetstream.telemetry, device::will(number));
+        assert!(
+            count == 0 || stream.payloads.contains(&will) || stream.refused.contains(&will),
+            "the will of connection {number} is not in the stream"
         );
         assert!(
             count == 0 || !socket.has_left || socket.was_cut_off,

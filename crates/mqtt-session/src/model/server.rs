@@ -14,10 +14,11 @@ use natterjack_mqtt::v5::encode::{Control, Outgoing, Terms};
 use natterjack_mqtt::{Packet, QoS, Step};
 
 use super::device::ToDevice;
-use super::jetstream::{JetStream, Operation};
+use super::jetstream::{JetStream, Operation, Telemetry};
 use super::{Phase, Shared, World};
 use crate::host::{
-    Access, Backend, Client, Counter, Event, Failure, Grant, Live, Reply, Request, Response, Routing, Sent,
+    Access, Backend, Capture, Client, Counter, Event, Failure, Grant, Live, Reply, Request, Response,
+    Routing, Sent,
 };
 use crate::record::{Claim, Owner, hash};
 use crate::sweep::{CHECK_INTERVAL_MS, Sweeper};
@@ -52,6 +53,14 @@ impl World {
     pub(super) fn run_network(&mut self) {
         self.jetstream.now_ms = self.now_ms;
         let is_faulty = self.phase == Phase::Faults;
+        let telemetry = &mut self.jetstream.telemetry;
+        if is_faulty && self.random.one_in(2_000) {
+            telemetry.term += 1;
+            telemetry.elected_ms = self.now_ms + [0, 300, 6_000][self.random.below(3)];
+        }
+        if is_faulty && self.random.one_in(4_000) {
+            telemetry.full_until_ms = self.now_ms + 2_000;
+        }
         for server in &mut self.servers {
             while !self.random.one_in(3)
                 && let Some((task, id, operation)) = server.uplink.pop_front()
@@ -157,6 +166,21 @@ impl Host {
         }
     }
 
+    fn send_to_leader(&self, term: u64, message: &Message<'_>) {
+        let request = (self.task, self.last_request, Telemetry::operation(term, message));
+        self.own(|server| server.uplink.push_back(request));
+    }
+
+    /// Takes the response to the last request, if it has arrived.
+    fn take_response(&self) -> Option<Response> {
+        let is_response = |event: &Event| matches!(event, Event::Response(id, _) if *id == self.last_request);
+        let take = |inbox: &mut VecDeque<Event>| inbox.remove(inbox.iter().position(is_response)?);
+        match self.own(|server| take(server.inboxes.get_mut(&self.task)?))? {
+            Event::Response(_, response) => Some(response),
+            _ => None,
+        }
+    }
+
     fn notify(&self, run: impl FnOnce(&mut JetStream) + 'static) {
         let operation: Operation = Box::new(|jetstream| {
             run(jetstream);
@@ -250,16 +274,12 @@ impl Backend for Host {
             return Ok(Reply::Done);
         }
         self.last_request += 1;
-        let is_response = |event: &Event| matches!(event, Event::Response(id, _) if *id == self.last_request);
         for _ in 0..5 {
             self.transmit(self.last_request, request);
             let resend_ms = self.now_ms() + 1_000;
             while self.now_ms() < resend_ms {
                 pause().await;
-                let take = |inbox: &mut VecDeque<Event>| inbox.remove(inbox.iter().position(is_response)?);
-                if let Some(Event::Response(_, response)) =
-                    self.own(|server| take(server.inboxes.get_mut(&self.task)?))
-                {
+                if let Some(response) = self.take_response() {
                     return response;
                 }
             }
@@ -303,6 +323,47 @@ impl Backend for Host {
             .routed
             .entry(message.payload.to_vec())
             .or_default() += 1;
+    }
+
+    fn capture(&mut self, subject: &[u8]) -> Option<Capture> {
+        let world = self.world.borrow();
+        let stream = &world.jetstream.telemetry;
+        Telemetry::captures(subject).then(|| Capture {
+            stream: "TELEMETRY".into(),
+            leader: (world.now_ms >= stream.elected_ms).then_some(stream.term),
+        })
+    }
+
+    fn send_to_stream(&mut self, message: &Message<'_>, routing: Routing<'_>) -> u64 {
+        let leader = self.capture(message.subject).unwrap().leader.unwrap();
+        self.route(message, routing);
+        self.last_request += 1;
+        self.send_to_leader(leader, message);
+        self.last_request
+    }
+
+    async fn call_stream(
+        &mut self,
+        message: &Message<'_>,
+        routing: Routing<'_>,
+        is_repeat: bool,
+    ) -> Response {
+        let (deadline_ms, mut last_leader) = (self.now_ms() + self.api_timeout_ms(), None);
+        self.last_request += 1;
+        while self.now_ms() < deadline_ms {
+            let leader = self.capture(message.subject).unwrap().leader;
+            if let Some(term) = leader.filter(|_| leader != last_leader) {
+                if last_leader.replace(term).is_none() && !is_repeat {
+                    self.route(message, routing);
+                }
+                self.send_to_leader(term, message);
+            }
+            pause().await;
+            if let Some(response) = self.take_response() {
+                return response;
+            }
+        }
+        Err(Failure::timeout())
     }
 
     fn names_sender(&self, _: &[u8]) -> bool {

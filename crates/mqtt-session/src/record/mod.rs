@@ -85,8 +85,6 @@ impl Will {
             publisher: None,
             id: id.map(str::as_bytes),
         };
-        backend.count(Counter::WillsPublished);
-
         let mut stored = Ok(());
         if message.retain {
             let (subject, headers) = &message.retained_copy(backend.origin(), self.user.as_deref());
@@ -102,13 +100,20 @@ impl Will {
                 .await
                 .map(drop);
         }
-        backend.route(
-            &message,
-            Routing {
-                is_restricted,
-                reply: None,
-            },
-        );
+        let routing = Routing {
+            is_restricted,
+            reply: None,
+        };
+        if message.qos == QoS::AtMostOnce {
+            backend.route(&message, routing);
+        } else {
+            match backend.call_stream(&message, routing, false).await {
+                Err(failure) if failure.kind == FailureKind::Unavailable => return Err(failure),
+                // Sessions get a will that the stream has refused, since nobody can send it again.
+                captured => stored = stored.and(captured.map(drop)),
+            }
+        }
+        backend.count(Counter::WillsPublished);
         if message.qos > QoS::AtMostOnce {
             let (subject, headers) = &message.queued_copy();
             backend

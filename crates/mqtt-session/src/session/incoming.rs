@@ -10,10 +10,11 @@ use natterjack_mqtt::v5::encode::Control;
 use natterjack_mqtt::v5::{Properties, Version, reason};
 use natterjack_mqtt::{PacketError, Publish, QoS, encode, topic};
 
+use super::captured::Ticket;
 use super::qos2::Unreleased;
 use super::{End, Session};
-use crate::copies::{self, Stores};
-use crate::host::{Access, Client, Failure, FailureKind, Grant, Request, Response, Routing, Stream};
+use crate::copies::{self, Capturing, Stores};
+use crate::host::{Access, Capture, Client, Failure, FailureKind, Grant, Request, Response, Routing, Stream};
 use crate::subscriptions::State;
 
 /// Most messages that are being stored. At the limit, nothing more is read from the client.
@@ -30,12 +31,23 @@ const PROPERTY_BYTES_MAX: usize = 60_000;
 pub(super) enum Then {
     /// Send an acknowledgement of this kind, with this reason code.
     Ack(u8, u8),
+    /// The QoS 2 message on a captured topic is in all streams: store its entry.
+    Published,
     /// The QoS 2 message is stored until its PUBREL: send PUBREC.
     Received,
     /// The other streams have the QoS 2 message: delete the one at this sequence.
     Released(u64),
     /// It is deleted: send PUBCOMP.
     Completed,
+}
+
+/// What [`Session::publish`] needs besides the message.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delivering<'a> {
+    pub(super) properties: &'a Properties,
+    /// The header lines that name the publisher, if that may be another user than the client's.
+    pub(super) sender: Option<&'a [u8]>,
+    pub(super) capturing: Capturing,
 }
 
 #[derive(Debug)]
@@ -53,6 +65,8 @@ pub(super) struct Incoming {
     pending: VecDeque<Pending>,
     /// Number of QoS 1 messages in `pending`.
     unacknowledged: usize,
+    /// The streams and leaders that the messages in `pending` may have been sent to.
+    captures: Vec<Capture>,
     /// The QoS 2 messages between PUBLISH and PUBCOMP, once those of earlier connections are loaded.
     pub(super) unreleased: Option<Box<Unreleased>>,
     pub(super) is_resumed: bool,
@@ -103,12 +117,22 @@ pub(super) fn store_failed(failure: &Failure) -> End {
     End::failed("store message", &Failure::new(kind, &failure.text))
 }
 
+/// The reason code that refuses a message. The client then gives the message up, so only a lasting cause has one.
+pub(super) const fn refusal_code(failure: &Failure) -> Option<u8> {
+    match failure.kind {
+        FailureKind::Full => Some(reason::QUOTA_EXCEEDED),
+        FailureKind::Refused => Some(reason::UNSPECIFIED),
+        _ => None,
+    }
+}
+
 impl Incoming {
     pub(super) const fn new(version: Version) -> Self {
         Self {
             version,
             pending: VecDeque::new(),
             unacknowledged: 0,
+            captures: Vec::new(),
             unreleased: None,
             is_resumed: false,
             may_have_leftovers: false,
@@ -120,14 +144,45 @@ impl Incoming {
         self.pending.len() >= PENDING_MAX
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Whether the stream has a leader, and no unanswered message has gone to another one. If so, records the leader.
+    pub(super) fn admits(&mut self, capture: &Capture) -> bool {
+        if self.is_idle() {
+            self.captures.clear();
+        }
+        if let Some(known) = self.captures.iter().find(|known| known.stream == capture.stream) {
+            return known.leader == capture.leader;
+        }
+        self.captures.extend(capture.leader.map(|_| capture.clone()));
+        capture.leader.is_some()
+    }
+
+    pub(super) fn ticket(&self, id: u16) -> Option<&Ticket> {
+        self.unreleased.as_ref()?.tickets.get(&id)
+    }
+
+    pub(super) fn set_ticket(&mut self, id: u16, ticket: Option<Ticket>) {
+        let tickets = &mut self.unreleased.get_or_insert_default().tickets;
+        match ticket {
+            Some(ticket) => tickets.insert(id, ticket),
+            None => tickets.remove(&id),
+        };
+    }
+
     pub(super) fn deadline_ms(&self) -> Option<u64> {
         self.pending.front().map(|pending| pending.deadline_ms)
     }
 
+    /// Whether a QoS 2 message is published, but `$MQTT_qos2in` does not say so yet.
     pub(super) fn is_releasing(&self) -> bool {
-        self.pending
-            .iter()
-            .any(|pending| matches!(pending.then, Then::Released(_) | Then::Completed))
+        self.pending.iter().any(|pending| match pending.then {
+            Then::Ack(..) => false,
+            Then::Received => self.ticket(pending.id).is_some(),
+            Then::Published | Then::Released(_) | Then::Completed => true,
+        })
     }
 
     /// The highest sequence that a QoS 2 message is known to have, if any may be stored.
@@ -190,19 +245,35 @@ impl Incoming {
     /// Takes the next step of the entry `at` if its requests are answered.
     fn proceed(&mut self, client: &mut impl Client, at: usize) -> Result<(), End> {
         let pending = &mut self.pending[at];
-        if pending.requests != [None; 2] {
+        if pending.requests != copies::NONE {
             return Ok(());
         }
-        // Deletions do not wait for their turn, so that they share a disk write.
-        if let (Then::Released(sequence), None) = (pending.then, &pending.failure) {
-            let request = client.send(&Request::DeleteMessage {
-                stream: Stream::Incoming,
-                sequence,
-            });
-            pending.failure = request.is_none().then(|| Box::new(Failure::timeout()));
-            (pending.requests, pending.then) = ([request, None], Then::Completed);
-            pending.deadline_ms = client.now_ms().saturating_add(client.api_timeout_ms());
-        }
+        // These steps do not wait for their turn, so that they share a disk write.
+        let (request, then) = match (pending.then, &pending.failure) {
+            (Then::Released(sequence), None) => {
+                let stream = Stream::Incoming;
+                (
+                    client.send(&Request::DeleteMessage { stream, sequence }),
+                    Then::Completed,
+                )
+            }
+            (Then::Published, None) => {
+                let tickets = self.unreleased.as_mut().map(|unreleased| &mut unreleased.tickets);
+                let entry = tickets.and_then(|tickets| tickets.get_mut(&pending.id)?.entry.take());
+                let request = entry.and_then(|(subject, headers)| {
+                    client.send(&Request::Store {
+                        subject: subject.as_bytes(),
+                        headers: &headers,
+                        payload: b"",
+                    })
+                });
+                (request, Then::Received)
+            }
+            _ => return self.complete(client),
+        };
+        pending.failure = request.is_none().then(|| Box::new(Failure::timeout()));
+        (pending.requests, pending.then) = ([request, None, None], then);
+        pending.deadline_ms = client.now_ms().saturating_add(client.api_timeout_ms());
         self.complete(client)
     }
 
@@ -210,27 +281,25 @@ impl Incoming {
     pub(super) fn complete(&mut self, client: &mut impl Client) -> Result<(), End> {
         while let Some(mut done) = self
             .pending
-            .pop_front_if(|first| first.requests == [None; 2] || first.deadline_ms <= client.now_ms())
+            .pop_front_if(|first| first.requests == copies::NONE || first.deadline_ms <= client.now_ms())
         {
-            if done.requests != [None; 2] {
+            if done.requests != copies::NONE {
                 done.failure = Some(Box::new(Failure::timeout()));
             }
             let (kind, mut code) = match done.then {
                 Then::Ack(kind, code) => (kind, code),
-                Then::Received => (encode::PUBREC, reason::SUCCESS),
+                Then::Published | Then::Received => (encode::PUBREC, reason::SUCCESS),
                 Then::Released(_) | Then::Completed => (encode::PUBCOMP, reason::SUCCESS),
             };
             if let Some(failure) = &done.failure {
-                // A refusal makes the client give the message up, so only a lasting cause gets one.
-                let can_refuse = self.version == Version::V5 && kind != encode::PUBCOMP;
-                code = match failure.kind {
-                    FailureKind::Full if can_refuse => reason::QUOTA_EXCEEDED,
-                    FailureKind::Refused if can_refuse => reason::UNSPECIFIED,
-                    _ => {
-                        self.pending.clear();
-                        return Err(store_failed(failure));
-                    }
+                // A message with a ticket is already in the stream that captures it.
+                let can_refuse =
+                    self.version == Version::V5 && kind != encode::PUBCOMP && self.ticket(done.id).is_none();
+                let Some(refusal) = refusal_code(failure).filter(|_| can_refuse) else {
+                    self.pending.clear();
+                    return Err(store_failed(failure));
                 };
+                code = refusal;
                 client.warn(format_args!("unable to store message: {failure}"));
             }
             let is_finished =
@@ -286,12 +355,14 @@ impl Session {
             return self.incoming.push(
                 client,
                 publish.id,
-                [None; 2],
+                copies::NONE,
                 Then::Ack(kind, reason::NOT_AUTHORIZED),
             );
         }
         match publish.qos {
-            QoS::ExactlyOnce => return Box::pin(self.store_qos2(client, publish.id, &message)).await,
+            QoS::ExactlyOnce => {
+                return Box::pin(self.store_qos2(client, publish.id, &message, properties)).await;
+            }
             QoS::AtLeastOnce => self.check_receive_maximum()?,
             QoS::AtMostOnce => {}
         }
@@ -301,7 +372,17 @@ impl Session {
         } else {
             reason::SUCCESS
         };
-        let stores = self.publish(client, &message, &grant, properties, None).await;
+        let is_captured = publish.qos == QoS::AtLeastOnce && self.await_stream(client, &grant).await?;
+        let how = Delivering {
+            properties,
+            sender: None,
+            capturing: if is_captured {
+                Capturing::Send
+            } else {
+                Capturing::Unconfirmed
+            },
+        };
+        let stores = self.publish(client, &message, &grant, how).await;
         if publish.qos == QoS::AtMostOnce {
             return Ok(());
         }
@@ -352,25 +433,23 @@ impl Session {
         Ok(())
     }
 
-    /// Routes and stores `message` on the subject of `grant`, if there is one. `sender` are the header lines that name
-    /// its publisher, if that may be another user than the client's.
+    /// Routes and stores `message` on the subject of `grant`, if there is one.
     pub(super) async fn publish(
         &self,
         client: &mut impl Client,
         message: &Message<'_>,
         grant: &Grant<'_>,
-        properties: &Properties,
-        sender: Option<&[u8]>,
+        how: Delivering<'_>,
     ) -> Result<Stores, Failure> {
         let Grant::Allowed {
             subject,
             is_restricted,
         } = grant
         else {
-            return Ok([None; 2]);
+            return Ok(copies::NONE);
         };
         let named = client.names_sender(subject).then(|| {
-            let mut lines = sender.map_or_else(|| client.sender(), <[u8]>::to_vec);
+            let mut lines = how.sender.map_or_else(|| client.sender(), <[u8]>::to_vec);
             lines.extend_from_slice(message.properties);
             lines
         });
@@ -382,20 +461,27 @@ impl Session {
             publisher: self.has_no_local.then_some(self.id_hash.as_bytes()),
             ..*message
         };
-        let reply = self.reply_subject(client, properties);
+        let reply = self.reply_subject(client, how.properties);
         let routing = Routing {
             is_restricted: *is_restricted,
             reply: reply.as_deref(),
         };
         if message.qos == QoS::AtMostOnce && !copies::is_retained(&message) {
             client.route(&message, routing);
-            return Ok([None; 2]);
+            return Ok(copies::NONE);
         }
         let user = copies::is_retained(&message)
             .then(|| client.owner())
             .flatten()
             .map(|owner| owner.user);
-        Box::pin(copies::publish(client, &message, routing, user.as_deref())).await
+        Box::pin(copies::publish(
+            client,
+            &message,
+            routing,
+            user.as_deref(),
+            how.capturing,
+        ))
+        .await
     }
 
     /// The subject on which NATS subscribers answer a request, if the client may receive on its Response Topic.

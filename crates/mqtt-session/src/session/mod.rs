@@ -1,6 +1,7 @@
 //! The session of one connection. Its task passes it the client's packets, and calls [`Session::advance`] after each
 //! read, event and deadline.
 
+mod captured;
 mod close;
 mod consumers;
 mod groups;

@@ -8,18 +8,22 @@
 //! A crash before step 3 leaves the message in `$MQTT_qos2in`. The client then repeats its PUBREL, and `$MQTT_msgs`
 //! drops the second copy by its message id, within the duplicate window. Each message is stamped with its session, so
 //! that a later session with the same client id does not take it for its own.
+//!
+//! On a topic that a stream captures, [`super::captured`] has other steps.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use natterjack_jsapi::headers::MSG_ID;
 use natterjack_mqtt::message::{Message, own_property_lines};
 use natterjack_mqtt::v5::{Properties, reason};
 use natterjack_mqtt::{QoS, encode, record};
 use natterjack_proto::{Headers, headers, sender};
 
-use super::incoming::{Then, store_failed};
+use super::captured::{TICKET_MARK, Ticket};
+use super::incoming::{Delivering, Then, store_failed};
 use super::{End, Session};
-use crate::copies;
+use crate::copies::{self, Capturing};
 use crate::host::{Client, Failure, Grant, Request, Stream};
 use crate::record::{SESSION_STAMP, ignore_missing};
 
@@ -43,13 +47,28 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct Unreleased {
     entries: BTreeMap<u16, Entry>,
+    pub(super) tickets: BTreeMap<u16, Ticket>,
     cached_bytes: usize,
     pub(super) counted: usize,
 }
 
 impl Unreleased {
     pub(super) fn last_sequence(&self) -> Option<u64> {
-        self.entries.values().map(|entry| entry.sequence).max()
+        let tickets = self.tickets.values().map(|ticket| ticket.sequence);
+        self.entries
+            .values()
+            .map(|entry| entry.sequence)
+            .chain(tickets)
+            .max()
+    }
+
+    /// Adds the entry of a message that leaves nothing to publish at PUBREL.
+    pub(super) fn insert_published(&mut self, id: u16) {
+        let entry = Entry {
+            is_counted: true,
+            ..Entry::default()
+        };
+        self.insert(id, entry, b"", b"");
     }
 
     fn insert(&mut self, id: u16, mut entry: Entry, headers: &[u8], payload: &[u8]) {
@@ -69,6 +88,7 @@ impl Unreleased {
     }
 
     pub(super) fn remove(&mut self, id: u16) {
+        self.tickets.remove(&id);
         if let Some(entry) = self.entries.remove(&id) {
             self.cached_bytes -= entry
                 .cached
@@ -122,14 +142,29 @@ impl Session {
         while let Some((message, stamp)) = self.slot.next_incoming(client, &self.record.id, from).await? {
             let (stream, sequence) = (Stream::Incoming, message.sequence);
             from = sequence.saturating_add(1);
-            let id = message
+            let token = message
                 .subject
                 .rsplit(|byte| *byte == b'.')
                 .next()
-                .and_then(|id| str::from_utf8(id).ok()?.parse().ok());
+                .unwrap_or_default();
+            let of_ticket = token.strip_prefix(TICKET_MARK.as_bytes());
+            let id = str::from_utf8(of_ticket.unwrap_or(token))
+                .ok()
+                .and_then(|id| id.parse().ok());
             // A session that an earlier version has stored has no stamp to compare.
             let is_own = [0, stamp].contains(&self.record.created);
             match id.filter(|_| is_own) {
+                Some(id) if of_ticket.is_some() => {
+                    let ticket = Ticket {
+                        sequence,
+                        message_id: Headers::new(&message.headers)
+                            .get(MSG_ID)
+                            .unwrap_or_default()
+                            .to_vec(),
+                        entry: None,
+                    };
+                    unreleased.tickets.insert(id, ticket);
+                }
                 Some(id) => unreleased.insert(
                     id,
                     Entry {
@@ -152,6 +187,7 @@ impl Session {
         client: &mut impl Client,
         id: u16,
         message: &Message<'_>,
+        properties: &Properties,
     ) -> Result<(), End> {
         if client.settings().reject_qos2_publish {
             return Err(End::error(
@@ -168,21 +204,25 @@ impl Session {
             .await?;
         }
         if self.entry(id).is_some() {
-            return self
-                .incoming
-                .push(client, id, [None; 2], Then::Ack(encode::PUBREC, reason::SUCCESS));
+            return self.incoming.push(
+                client,
+                id,
+                copies::NONE,
+                Then::Ack(encode::PUBREC, reason::SUCCESS),
+            );
         }
         self.check_receive_maximum()?;
         // Checked now as well as at PUBREL, which may come from another user with the same client id.
-        let response_subject = match client.authorize(message.subject) {
-            Grant::Denied => {
-                return self.incoming.push(
-                    client,
-                    id,
-                    [None; 2],
-                    Then::Ack(encode::PUBREC, reason::NOT_AUTHORIZED),
-                );
-            }
+        let grant = client.authorize(message.subject);
+        if matches!(grant, Grant::Denied) {
+            return self.refuse_qos2(client, id, reason::NOT_AUTHORIZED).await;
+        }
+        if self.await_stream(client, &grant).await? || self.incoming.ticket(id).is_some() {
+            return self
+                .publish_captured(client, id, message, &grant, properties)
+                .await;
+        }
+        let response_subject = match grant {
             Grant::Allowed {
                 subject,
                 is_restricted: true,
@@ -209,7 +249,7 @@ impl Session {
             .get_or_insert_default()
             .insert(id, entry, &headers, message.payload);
         self.incoming
-            .push(client, id, [Some(request), None], Then::Received)
+            .push(client, id, [Some(request), None, None], Then::Received)
     }
 
     /// The header block under which `message` waits for its PUBREL on `subject`.
@@ -253,7 +293,7 @@ impl Session {
             };
             return self
                 .incoming
-                .push(client, id, [None; 2], Then::Ack(encode::PUBCOMP, code));
+                .push(client, id, copies::NONE, Then::Ack(encode::PUBCOMP, code));
         };
         let sequence = entry.sequence;
         let stores = self
@@ -269,6 +309,9 @@ impl Session {
         id: u16,
         entry: Entry,
     ) -> Result<copies::Stores, Failure> {
+        if let Some(request) = self.ticket_deletion(id) {
+            return Ok([Some(copies::send(client, &request).await?), None, None]);
+        }
         let (block, payload) = match entry.cached {
             Some(cached) => cached,
             None => {
@@ -291,7 +334,7 @@ impl Session {
             .get(record::SUBJECT)
             .filter(|subject| natterjack_subject::routable::is_argument(subject))
         else {
-            return Ok([None; 2]);
+            return Ok(copies::NONE);
         };
         let grant = match &entry.response_subject {
             Some(subject) => Grant::Allowed {
@@ -315,7 +358,18 @@ impl Session {
             id: Some(msg_id.as_bytes()),
         };
         let (properties, sender) = (Properties::from_headers(&block), sender::lines_in(&block));
-        self.publish(client, &message, &grant, &properties, Some(&sender))
-            .await
+        // A stream that captures the subject was created after PUBREC, or an earlier version has sent that.
+        let is_captured =
+            matches!(&grant, Grant::Allowed { subject, .. } if client.capture(subject).is_some());
+        let how = Delivering {
+            properties: &properties,
+            sender: Some(&sender),
+            capturing: if is_captured {
+                Capturing::Wait
+            } else {
+                Capturing::Unconfirmed
+            },
+        };
+        self.publish(client, &message, &grant, how).await
     }
 }

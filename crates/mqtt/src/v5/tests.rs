@@ -225,7 +225,7 @@ fn only_stored_copies_have_a_ttl() {
         ..Message::default()
     };
     let mut live = Vec::new();
-    message.write_live_headers(&mut live);
+    message.write_live_headers(&mut live, false);
     let has_ttl = |block: &[u8]| natterjack_proto::Headers::new(block).get("Nats-TTL") == Some(b"9");
     assert!(
         !has_ttl(&live) && has_ttl(&message.queued_copy().1) && has_ttl(&message.retained_copy("o", None).1)

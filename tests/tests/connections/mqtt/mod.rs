@@ -1,6 +1,7 @@
 //! MQTT through the binary, packet by packet: messages between it and NATS, sessions, and what must not bring the server down.
 //! Official clients are in `tests/clients/python/test_mqtt.py` and `test_mqtt5.py`, statements of the standard in `test_mqtt_packets.py`.
 
+mod capture;
 mod cluster;
 mod delivery;
 mod recovery;

@@ -6,6 +6,7 @@ use natterjack_proto::route::Queues;
 
 use crate::conn::Conn;
 use crate::link::leaf::link::Leaf;
+use crate::mqtt::capture::AckReply;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::imports::OwnedImportPath;
 use crate::router::message::{Role, Routed, Via, no_responders};
@@ -90,6 +91,9 @@ impl OwnedMessage {
             role: self.role,
             ..Routed::default()
         };
+        if let Some(ack) = message.reply.and_then(AckReply::parse) {
+            return dispatcher.deliver_captured(&message, ack);
+        }
         if has_leader {
             dispatcher.account.deferrals.record_pull(&message);
         }

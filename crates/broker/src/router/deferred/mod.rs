@@ -10,6 +10,7 @@
 //!
 //! Deferred messages are held only in memory and are not acknowledged yet, so after a crash their publishers time out.
 
+mod captured;
 pub mod leaderless;
 mod message;
 mod recent_pulls;

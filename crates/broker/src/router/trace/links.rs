@@ -90,7 +90,7 @@ impl Dispatcher {
         if message.headers_len > 0 && self.may_be_traced(message.headers()) {
             self.route_inbound_traced(link, subject, to, message);
         } else {
-            self.route_to(to, None, message);
+            self.route_received(to, message);
         }
     }
 
@@ -115,13 +115,13 @@ impl Dispatcher {
                 if let Some(trace) = self.trace.as_ref().filter(|_| subject != to) {
                     trace.report.mapping(to);
                 }
-                self.route_to(to, None, message);
+                self.route_received(to, message);
                 if let Some(trace) = self.trace.take() {
                     trace.send(self);
                 }
             }
             Action::Disable => {
-                self.route_to(to, None, &Rewritten::untraced(message).apply(message));
+                self.route_received(to, &Rewritten::untraced(message).apply(message));
             }
             Action::Drop => {}
             // The connection stays open: the other server has only passed on a header that one of its clients set.

@@ -408,7 +408,8 @@ impl Device {
                 self.number
             );
         }
-        // Messages from before SUBACK may be skipped, and then arrive when their publisher repeats them.
+        // Messages from before SUBACK may be skipped, and then arrive when their publisher repeats them. So
+        // may a QoS 2 message that the stream has refused.
         let granted = self
             .state
             .subscriptions
@@ -417,6 +418,7 @@ impl Device {
         if granted
             .filter_map(|(_, own)| own.granted_ms)
             .any(|at_ms| at_ms < message.sent_ms)
+            && !(message.qos == QoS::ExactlyOnce && world.jetstream.telemetry.refused.contains(payload))
         {
             let is_early = message.qos == QoS::ExactlyOnce && message.is_captured();
             let before = self

@@ -71,6 +71,15 @@ impl Will {
         if !natterjack_subject::routable::is_argument(subject) || subject.starts_with(record::OWN_PREFIX) {
             return Ok(());
         }
+        // The sweeper tries again, and must not hold up other sessions meanwhile.
+        if is_restricted
+            && self.qos > 0
+            && let Some(capture) = backend
+                .capture(subject)
+                .filter(|capture| capture.leader.is_none())
+        {
+            return Err(Failure::no_answer_from(&capture.stream));
+        }
         let block = |lines: &str| format!("NATS/1.0\r\n{lines}").into_bytes();
         let mut properties = own_property_lines(&block(&self.properties));
         if backend.names_sender(subject) {

@@ -239,6 +239,7 @@ async fn send_all(at: &str, mut meter: Client, qos: QoS, numbers: std::ops::Rang
         let attempt = async {
             for id in first..numbers.end {
                 meter.publish(&format!("tele/{id}"), qos, id, b"x").await?;
+                // Paced, so that the messages span the leader change.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             while first < numbers.end {
@@ -265,6 +266,7 @@ fn survive_the_leader(qos: QoS) -> Outcome {
         let meter = send_all(&at, join(&at, "meter").await?, qos, 1..5).await?;
         doomed.signal(Signal::STOP)?;
         let kill = async {
+            // The stall lasts long enough for several messages to reach the dying leader.
             tokio::time::sleep(Duration::from_millis(500)).await;
             doomed.kill().await
         };

@@ -32,6 +32,8 @@ pub struct Presentation {
     pub console_messages: bool,
     /// Let users publish, delete and administer in the console.
     pub console_actions: bool,
+    /// Further host names under which browsers may open the monitoring pages that nats-server lacks.
+    pub http_hosts: Vec<String>,
     pub(crate) syslog: bool,
     pub(crate) remote_syslog: String,
     pub(crate) connect_reports: u64,
@@ -45,6 +47,7 @@ impl Default for Presentation {
             console: true,
             console_messages: false,
             console_actions: false,
+            http_hosts: Vec::new(),
             syslog: false,
             remote_syslog: String::new(),
             connect_reports: 3600,

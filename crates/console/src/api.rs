@@ -90,6 +90,7 @@ fn overview(snapshot: &Snapshot) -> Value {
         "server": snapshot.collector.server_name,
         "cluster": snapshot.collector.cluster_name,
         "domain": snapshot.collector.domain,
+        "is_restricted": snapshot.is_restricted,
         "findings": snapshot.findings,
         "history": snapshot.history,
         "totals": {
@@ -107,10 +108,20 @@ fn overview(snapshot: &Snapshot) -> Value {
     })
 }
 
+/// Says that something does not exist, or may be hidden.
+pub fn missing(snapshot: &Snapshot, text: &str) -> Failure {
+    let unless = if snapshot.is_restricted {
+        ", or it needs a login that may see it"
+    } else {
+        ""
+    };
+    Failure::new(404, format!("{text}{unless}."))
+}
+
 fn server(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {
     let name = params("name").unwrap_or_default();
     let server = snapshot.servers.iter().find(|server| server.name == name);
-    let server = server.ok_or_else(|| Failure::new(404, format!("There is no server {name:?}.")))?;
+    let server = server.ok_or_else(|| missing(snapshot, &format!("There is no server {name:?}")))?;
     Ok(json!({"server": server, "history": server.history}))
 }
 
@@ -122,9 +133,12 @@ fn stream(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {
             && stream.name == name
             && site.as_ref().is_none_or(|site| *site == stream.site)
     });
-    let stream = matching
-        .next()
-        .ok_or_else(|| Failure::new(404, format!("The account {account:?} has no stream {name:?}.")))?;
+    let stream = matching.next().ok_or_else(|| {
+        missing(
+            snapshot,
+            &format!("The account {account:?} has no stream {name:?}"),
+        )
+    })?;
     let is_shadowed = snapshot.is_shadowed(stream);
     Ok(json!({"stream": stream, "history": stream.history, "is_shadowed": is_shadowed}))
 }

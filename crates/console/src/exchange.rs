@@ -3,13 +3,15 @@
 //! The collecting server publishes a [`Wanted`] on [`REPORT_SUBJECT`], and then a request on [`IDENTITY_SUBJECT`], which
 //! every version answers. A server that knows the first request accepts it at once and sends its report later, in
 //! parts that fit `max_payload`. Links keep the order of messages, so a server whose identity arrives without an
-//! acceptance has an older version, and nobody needs to wait for it.
+//! acceptance has an older version, and nobody needs to wait for it. A server that [discloses](crate::view::Disclosure)
+//! nothing does not accept either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::report::Report;
+use crate::view::Audience;
 
 pub const REPORT_SUBJECT: &str = "$SYS.REQ.SERVER.PING.CONSOLE";
 pub const IDENTITY_SUBJECT: &str = "$SYS.REQ.SERVER.PING.IDZ";
@@ -28,6 +30,8 @@ const SERVERS_MAX: usize = 1024;
 pub struct Wanted {
     /// The id of the collecting server, which needs no report from itself.
     pub collector: String,
+    /// Who will see the report.
+    pub audience: Audience,
     /// Its `max_payload`. A leaf node connection is closed by a larger message.
     pub max_payload: Option<usize>,
     /// Servers that sent no report last time. Followers report the consumers of streams that these lead.
@@ -86,6 +90,8 @@ struct Identity {
 #[derive(Debug, Default)]
 pub struct Collector {
     own_id: String,
+    /// The ids of the servers whose responses count, unless all do.
+    only: Option<BTreeSet<String>>,
     responders: BTreeMap<String, Responder>,
     bytes: usize,
 }
@@ -99,6 +105,23 @@ pub struct Answers {
     pub outdated: BTreeSet<String>,
     /// Servers that accepted the request, and whose report is late or unreadable.
     pub silent: BTreeSet<String>,
+    /// Online servers that a visible stream names, and that the viewer may not see.
+    pub hidden: BTreeSet<String>,
+    /// Whether the deployment may have more than the reports show.
+    pub is_restricted: bool,
+}
+
+impl Answers {
+    /// The servers that run, and whose reports never list their streams.
+    pub fn without_streams(&self) -> BTreeSet<String> {
+        let is_off = |report: &&Report| report.hidden.as_ref().is_some_and(|hidden| hidden.is_console_off);
+        let names = self
+            .reports
+            .iter()
+            .filter(is_off)
+            .map(|report| &report.server.server_name);
+        names.chain(&self.outdated).cloned().collect()
+    }
 }
 
 impl Collector {
@@ -109,9 +132,19 @@ impl Collector {
         }
     }
 
+    /// Ignores all servers but those with `ids`.
+    #[must_use]
+    pub fn limited_to(self, ids: BTreeSet<String>) -> Self {
+        Self {
+            only: Some(ids),
+            ..self
+        }
+    }
+
     fn responder(&mut self, id: &str) -> Option<&mut Responder> {
         let has_room = self.responders.len() < SERVERS_MAX || self.responders.contains_key(id);
-        (has_room && id != self.own_id).then(|| self.responders.entry(id.to_owned()).or_default())
+        let is_asked = id != self.own_id && self.only.as_ref().is_none_or(|ids| ids.contains(id));
+        (has_room && is_asked).then(|| self.responders.entry(id.to_owned()).or_default())
     }
 
     /// Takes a response to either request, and ignores anything else.

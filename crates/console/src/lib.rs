@@ -11,6 +11,7 @@ pub mod report;
 pub mod session;
 pub mod snapshot;
 mod table;
+pub mod view;
 
 /// A failed request: an HTTP status, and a sentence for the user.
 #[derive(Debug, Clone, PartialEq, Eq)]

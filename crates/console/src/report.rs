@@ -67,6 +67,17 @@ report_types! {
         pub recording: Option<Recording>,
         /// Whether a limit or a deadline has cut the report short.
         pub is_partial: bool,
+        /// Present if something was left out, because the viewer may not see it.
+        pub hidden: Option<Hidden>,
+    }
+
+    /// The counts that remain of what a viewer may not see.
+    pub struct Hidden {
+        pub replicas: u64,
+        /// By rule.
+        pub findings: BTreeMap<String, u64>,
+        /// Whether the server has `http_console: false`, so that no login shows more.
+        pub is_console_off: bool,
     }
 
     /// An MQTT session or shared group.
@@ -286,6 +297,8 @@ report_types! {
         /// The display name of the account.
         pub name_tag: String,
         pub authorized_user: String,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub mqtt_client: String,
         pub start: String,
         /// When and why it was closed.
         #[serde(skip_serializing_if = "String::is_empty")]
@@ -304,6 +317,8 @@ report_types! {
         /// A server's name; for a gateway, a cluster's.
         pub remote: String,
         pub account: String,
+        /// Of a leaf node connection: whether this end sets no permissions for it.
+        pub is_unrestricted: bool,
         pub rtt: String,
         pub connections: u64,
         pub pending_bytes: u64,
@@ -338,7 +353,6 @@ report_types! {
         pub rtt: String,
         pub last_activity: String,
         pub tls_version: String,
-        pub mqtt_client: String,
         pub in_bytes: u64,
         pub out_bytes: u64,
         pub subscriptions_list_detail: Vec<Subscription>,

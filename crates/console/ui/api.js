@@ -3,6 +3,7 @@
 /** @typedef {Record<string, string | number | undefined>} Params */
 
 const TIMEOUT_MS = 30_000;
+const NO_ANSWER = "The server of this console does not answer.";
 
 /** A request that failed, with a sentence for the user. */
 export class Failure extends Error {
@@ -28,20 +29,37 @@ export const streamHref = ({ site, account }, name, more = {}) => href("stream",
 /** @type {(consumer: {site: string, account: string, stream: string, name: string}) => string} */
 export const consumerHref = ({ site, account, stream, name }) => href("consumer", { account, stream, name, site });
 
-/** @type {(url: string, options?: RequestInit) => Promise<any>} */
-async function request(url, options = {}) {
+/** What the user sees of other servers. `login.js` supplies the ticket for that; `renew` replaces one that was refused. */
+export const sight = { isRestricted: false, ticket: async (renew = false) => "" };
+
+/** @type {(url: string, options?: RequestInit) => Promise<Response>} */
+async function send(url, options = {}) {
   const response = await fetch(url, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
-  const body = await response?.json().catch(() => null);
-  if (response?.ok && body) return body;
-  throw new Failure(response?.status ?? 0, body?.error ?? "The server of this console does not answer.");
+  if (response?.ok) return response;
+  const text = (await response?.text().catch(() => "")) ?? "";
+  const isJson = response?.headers.get("Content-Type") === "application/json";
+  const cause = isJson && text ? JSON.parse(text).error : response?.status === 403 && text;
+  throw new Failure(response?.status ?? 0, cause || NO_ANSWER);
+}
+
+/** @type {(response: Response) => Promise<any>} */
+const json = (response) => response.json().catch(() => Promise.reject(new Failure(0, NO_ANSWER)));
+
+/** @type {(path: string, params?: Params) => Promise<Response>} */
+export function download(path, params = {}) {
+  const attempt = async (/** @type {boolean} */ renew) => {
+    const ticket = path.startsWith("api/") && (await sight.ticket(renew));
+    return send(`ui/${path}${query(params)}`, { headers: ticket ? { "Natterjack-Ticket": ticket } : {} });
+  };
+  return attempt(false).catch((failure) => (failure.status === 401 ? attempt(true) : Promise.reject(failure)));
 }
 
 /** @type {(path: string, params?: Params) => Promise<any>} */
-export const get = (path, params = {}) => request(`ui/${path}${query(params)}`);
+export const get = (path, params = {}) => download(path, params).then(json);
 
 /** @type {(path: string, body: object) => Promise<any>} */
 export const post = (path, body) =>
-  request(`ui/${path}`, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
+  send(`ui/${path}`, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) }).then(json);
 
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));

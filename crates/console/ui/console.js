@@ -1,9 +1,9 @@
 // The console's frame: navigation, the headline, and the poll that refreshes the current page.
 
-import { get, href, messageOf } from "./api.js";
-import { h, update, visible } from "./dom.js";
+import { get, href, messageOf, sight } from "./api.js";
+import { button, h, update, visible } from "./dom.js";
 import { clock, count } from "./format.js";
-import { access, hasLogins, logOut } from "./login.js";
+import { access, hasLogins, logInToSee, logOut, viewer } from "./login.js";
 import { accountPage } from "./pages/account.js";
 import { capacityPage } from "./pages/capacity.js";
 import { clientPage } from "./pages/client.js";
@@ -53,12 +53,27 @@ let overview;
 /** @type {View} */
 let page;
 let current = "";
+/** Counts the logins and logouts. */
+let generation = 0;
 
 function showNavigation() {
   const used = SECTIONS.filter(([name]) => name !== "mqtt" || name === current || overview?.totals.mqtt);
   update(byId("nav"), ...used.map(([name, title]) =>
     h("a", { href: href(name), "aria-current": name === current && "page" }, title,
-      overview && name in overview.totals && h("span", { class: "aside" }, count(overview.totals[name])))));
+      overview && name in overview.totals && h("span", { class: "aside" }, count(overview.totals[name]) + (overview.is_restricted && name !== "servers" ? "+" : "")))));
+}
+
+/** Says what is not shown, and offers a login. @param {import("./types.js").Overview} overview */
+function showSight({ is_restricted, server }) {
+  const login = viewer();
+  const shown = login?.isSystem ? "Servers with http_console: false show only their health."
+    : login ? `Of other servers, this shows only what your user may see of the account ${login.label}. The system account sees all.`
+      : access.view?.guest ? `This shows only the cluster of ${server}, and only the health of servers that have users or no console.`
+        : `Without a login, this shows only what ${server} holds, and the health of its cluster. Other servers' streams, consumers and clients need a login.`;
+  const obstacle = access.view?.guest ? "" : access.view?.reason;
+  byId("sight").hidden = !is_restricted;
+  update(byId("sight"), is_restricted && h("span", {}, [shown, obstacle, access.refusal].filter(Boolean).join(" ")),
+    is_restricted && access.view?.reason === "" && !login?.isSystem && button("Log in to see more", logInToSee));
 }
 
 /** Shows the page that the address names. */
@@ -84,10 +99,14 @@ function showHeadline({ tone, text }) {
 }
 
 async function refresh() {
-  const [latest, allowed] = await Promise.all([get("api/overview"), get("messages")]);
+  const started = generation;
+  // The overview's ticket depends on this.
+  Object.assign(access, { actions: false, providers: [], view: undefined }, await get("messages"));
+  const latest = await get("api/overview");
+  if (started !== generation) return;
   overview = latest;
-  clock.now = latest.now;
-  Object.assign(access, { actions: false, providers: [] }, allowed, { domain: latest.domain });
+  [clock.now, access.domain, sight.isRestricted] = [latest.now, latest.domain, latest.is_restricted];
+  showSight(latest);
   update(byId("about"), [latest.cluster && `cluster ${latest.cluster}`, `via ${latest.server}`].filter(Boolean).join(" · "));
   showHeadline(headline(latest));
   showNavigation();
@@ -106,11 +125,18 @@ async function poll() {
   setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-access.onchange = window.onhashchange = () => {
+function show() {
   // The focused link or form is about to be removed.
   if (!byId("nav").contains(document.activeElement)) main.focus({ preventScroll: true });
   window.scrollTo(0, 0);
-  navigate();
+  return navigate();
+}
+
+window.onhashchange = show;
+access.onchange = () => {
+  generation += 1;
+  // Also while paused, so that a logout leaves no names behind. The next poll reports a failure.
+  show().then(() => access.view && refresh()).catch(() => {});
 };
 window.onkeydown = (event) => {
   if (event.key !== "/" || (event.target instanceof Element && event.target.closest("input, textarea, select, dialog"))) return;

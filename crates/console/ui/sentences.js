@@ -45,6 +45,7 @@ const STATES = {
   delivering: ["delivering", "good"],
   failing: ["failing", "bad"],
   fenced: ["fenced", "warn"],
+  hidden: ["needs a login", "muted"],
   idle: ["up to date", "good"],
   leader: ["leader", "good"],
   near_limit: ["near its limit", "warn"],
@@ -80,7 +81,7 @@ export const nameOf = (scope, { server, account, account_label, stream, consumer
  * @returns {{tone: Tone, title: string}}
  */
 export function describe({ scope, level, predicate: [one, several], count, examples: [first] }) {
-  const who = scope === "cluster" ? "the cluster" : `${scope} ${nameOf(scope, first)}`;
+  const who = scope === "cluster" ? "the cluster" : first ? `${scope} ${nameOf(scope, first)}` : plural(1, scope);
   return { tone: level === "critical" ? "bad" : "warn", title: count === 1 ? `${who} ${one}` : `${plural(count, scope)} ${several}` };
 }
 
@@ -91,7 +92,8 @@ const HEADLINE_PARTS = 4;
  * @param {import("./types.js").Overview} overview
  * @returns {{tone: Tone, text: string}}
  */
-export function headline({ findings, totals }) {
+export function headline({ findings, totals, is_restricted }) {
+  if (!findings.length && is_restricted) return { tone: "muted", text: `No findings on the ${plural(totals.reporting, "server")} shown.` };
   if (!findings.length) {
     const all = [plural(totals.servers, "server"), plural(totals.streams, "stream"), plural(totals.consumers, "consumer")];
     return { tone: "good", text: `Everything is healthy: ${all.join(", ")}.` };

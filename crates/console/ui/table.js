@@ -1,8 +1,9 @@
 // Tables. The server searches, sorts and pages the rows, so the browser holds one page however many there are.
 
-import { get, messageOf, query } from "./api.js";
+import { download, get, messageOf, query, sight } from "./api.js";
 import { button, h, input, update } from "./dom.js";
 import { exact } from "./format.js";
+import { save } from "./payload.js";
 import { stateOf } from "./sentences.js";
 
 /** @typedef {import("./types.js").Child} Child */
@@ -86,8 +87,16 @@ export function searchBox(label, value, onsearch) {
  */
 export function table({ endpoint, noun, heading, control, columns, key, states = [], fixed = {}, params = {}, onchange }) {
   const content = h("div");
-  const csv = h("a", { class: "button", download: `${endpoint}.csv` }, "CSV");
+  const csv = h("a", { class: "button", download: `${endpoint}.csv`, onclick: saveAll }, "CSV");
+  const csvParams = () => ({ ...params, ...fixed, offset: "", format: "csv" });
+  const showError = (/** @type {unknown} */ error) => update(content, h("p", { class: "empty bad", role: "alert" }, messageOf(error)));
   let latest = 0;
+
+  /** A link cannot carry the ticket. @param {Event} event */
+  function saveAll(event) {
+    event.preventDefault();
+    download(`api/${endpoint}`, csvParams()).then(async (response) => save(csv.download, [await response.blob()])).catch(showError);
+  }
 
   /** @param {Record<string, string>} changes */
   function change(changes) {
@@ -98,17 +107,19 @@ export function table({ endpoint, noun, heading, control, columns, key, states =
 
   async function refresh() {
     const turn = ++latest;
-    csv.href = `ui/api/${endpoint}${query({ ...params, ...fixed, offset: "", format: "csv" })}`;
+    csv.href = `ui/api/${endpoint}${query(csvParams())}`;
     const page = await get(`api/${endpoint}`, { ...params, ...fixed, limit: PAGE_ROWS }).catch((error) => ({ error }));
     // The answer to an earlier keystroke may arrive last.
     if (turn !== latest) return;
-    if (page.error) return update(content, h("p", { class: "empty bad", role: "alert" }, messageOf(page.error)));
+    if (page.error) return showError(page.error);
     const isFiltered = params.q || params.state || params.finding;
+    const none = sight.isRestricted ? `No ${noun} are shown. Those of other servers may need a login.`
+      : isFiltered ? `No ${noun} match, on any server that answered.` : `There are no ${noun}.`;
     const onsort = (/** @type {string} */ sort) => change({ sort });
     update(content,
       params.finding && h("p", { class: "note", "data-key": "finding" }, `Only those with the finding ${params.finding}. `, button("Show all", () => change({ finding: "" }))),
       page.total ? grid({ caption: noun, columns, key, sort: params.sort, onsort }, page.rows)
-        : h("p", { class: "empty" }, isFiltered ? `No ${noun} match, on any server that answered.` : `There are no ${noun}.`),
+        : h("p", { class: "empty" }, none),
       page.total > 0 && pager(page, PAGE_ROWS, (offset) => change({ offset: String(offset) })));
   }
 

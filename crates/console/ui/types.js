@@ -12,6 +12,7 @@
  * @property {[string, string]} predicate What to say about one subject, and about several.
  * @property {string} advice
  * @property {number} count
+ * @property {number} hidden How many of them are not named without a login.
  * @property {{site: string, server?: string, account?: string, account_label?: string, stream?: string, consumer?: string, cause: string}[]} examples
  */
 
@@ -21,6 +22,7 @@
  * @property {string} server
  * @property {string} cluster
  * @property {string} domain
+ * @property {boolean} is_restricted Whether there may be more than this user sees.
  * @property {Finding[]} findings
  * @property {History} history Messages per second from clients, to clients, and into streams.
  * @property {Record<string, number>} totals
@@ -32,6 +34,8 @@
  * @property {string} cluster
  * @property {string} state
  * @property {boolean} is_meta_leader
+ * @property {boolean} is_restricted
+ * @property {boolean} is_console_off
  * @property {{natterjack: string, git_commit: string, domain: string, health_error: string, start: string, mem: number, cpu: number,
  *   connections: number, subscriptions: number, certificates: [string, string][], tiers: TierRequests[]} | null} info
  * @property {number | null} replicas

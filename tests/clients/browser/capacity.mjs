@@ -9,7 +9,7 @@ import { promisify } from "node:util";
 import { jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { connect } from "@nats-io/transport-node";
 import { Server, eventually, run } from "./harness.mjs";
-import { API_OPTIONS, CONFIG, MARKUP, WAIT_MS, api, close, follow, freePorts, inspect, open, picture, row } from "./console-harness.mjs";
+import { API_OPTIONS, CLERK, CONFIG, MARKUP, WAIT_MS, api, close, follow, freePorts, inspect, open, picture, row, seeMore } from "./console-harness.mjs";
 
 /** @typedef {import("./console-harness.mjs").Connection} Connection */
 
@@ -55,6 +55,8 @@ const cases = {
       nc.subscribe("jobs.<b>", { queue: "workers" });
       await nc.flush();
       const page = await open(servers[0], "#/clients");
+      await page.getByText("No clients are shown. Those of other servers may need a login.").waitFor();
+      await seeMore(page, CLERK);
       await page.getByRole("link", { name: MARKUP }).press("Enter");
       await page.getByRole("heading", { name: MARKUP }).waitFor();
       await row(page, /^jobs\.<b> workers 0/);
@@ -63,8 +65,8 @@ const cases = {
       await page.getByText(/UTC: Client Closed/).waitFor();
       await follow(page, "Clients");
       await row(page, /Client Closed b SHOP/);
-      assert.match((await api(servers[0], "client?server=b&cid=99999")).error, /does not remember/);
-      assert.match((await api(servers[0], "client?server=none&cid=1")).error, /does not answer/);
+      assert.match((await api(servers[0], "client?server=b&cid=99999", CLERK)).error, /does not remember/);
+      assert.match((await api(servers[0], "client?server=none&cid=1", CLERK)).error, /does not remember/);
       await close(page);
     } finally {
       await Promise.all(servers.map((server) => server.remove()));

@@ -45,6 +45,7 @@ export const ACCOUNTS = `
 export const CONSOLE = 'http: "127.0.0.1:-1"\nhttp_console_messages: true\n';
 export const CONFIG = `server_name: north\n${CONSOLE}http_console_actions: true\n${ACCOUNTS}`;
 export const CLERK = { user: "clerk", password: "s3cret-word" };
+export const SYS = { user: "sys", password: "sys" };
 
 // Playwright takes no name to be looked up.
 const executablePath = execFileSync("sh", ["-c", 'command -v "$0"', process.env.CHROMIUM ?? "chromium"], { encoding: "utf8" }).trim();
@@ -103,8 +104,12 @@ export const press = (page, name) => page.getByRole("button", { name, exact: tru
 export const follow = (page, name) => page.getByRole("link", { name: new RegExp(`^${name}`) }).first().click();
 /** @type {(page: Page, name: RegExp) => Promise<void>} */
 export const row = (page, name) => page.getByRole("row", { name }).waitFor();
-/** @type {(server: Server, path: string) => Promise<any>} */
-export const api = async (server, path) => (await fetch(new URL(`ui/api/${path}`, server.ports.monitoring[0]))).json();
+
+/** Asks the console, with a login or without. @type {(server: Server, path: string, login?: object) => Promise<any>} */
+export async function api(server, path, login) {
+  const headers = login && { "Natterjack-Ticket": (await post(server, { op: "login", ...login }, undefined, "ui/view"))[1].ticket };
+  return (await fetch(new URL(`ui/api/${path}`, server.ports.monitoring[0]), { headers })).json();
+}
 
 /** @type {(server: Server, body: object, type?: string, path?: string) => Promise<[number, any]>} */
 export async function post(server, body, type = "application/json", path = "ui/messages") {
@@ -122,6 +127,13 @@ export async function logIn(page, user, secret) {
   await page.getByLabel("User", { exact: true }).fill(user);
   await page.getByLabel("Password or token").fill(secret);
   await press(page, "Log in");
+}
+
+/** Logs in for the view of other servers. @type {(page: Page, login: {user: string, password: string}) => Promise<void>} */
+export async function seeMore(page, { user, password }) {
+  await press(page, "Log in to see more");
+  await logIn(page, user, password);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
 }
 
 /** @type {(page: Page, start: () => Promise<void>) => Promise<Buffer>} */

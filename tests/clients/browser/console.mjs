@@ -10,8 +10,8 @@ import { Objm } from "@nats-io/obj";
 import { connect, credsAuthenticator, nkeys } from "@nats-io/transport-node";
 import { Server, eventually, run } from "./harness.mjs";
 import {
-  ACCOUNTS, API_OPTIONS, CLERK, CONFIG, CONSOLE, KEY_USER, MARKUP, WAIT_MS,
-  api, close, downloaded, fill, follow, freePorts, inspect, jwt, logIn, open, picture, poll, post, press, row,
+  ACCOUNTS, API_OPTIONS, CLERK, CONFIG, CONSOLE, KEY_USER, MARKUP, SYS, WAIT_MS,
+  api, close, downloaded, fill, follow, freePorts, inspect, jwt, logIn, open, picture, poll, post, press, row, seeMore,
 } from "./console-harness.mjs";
 
 /** @typedef {import("./console-harness.mjs").Connection} Connection */
@@ -41,7 +41,7 @@ async function startCluster(servers) {
   await Promise.all(servers.slice(0, 4).map((server) => server.start()));
   await Promise.all(servers.slice(4).map((server) => server.start()));
   await eventually("five healthy servers", async () => {
-    const { totals, findings } = await api(servers[0], "overview");
+    const { totals, findings } = await api(servers[0], "overview", SYS);
     return totals.reporting === 5 && findings.length === 0;
   }, WAIT_MS);
 }
@@ -69,7 +69,7 @@ async function fillCluster(nc) {
 async function tourOfCluster([n1, , n3, , berlin]) {
   const page = await open(n1);
   const headline = page.locator("#headline");
-  await headline.getByText("Everything is healthy: 5 servers").waitFor();
+  await headline.getByText("No findings on the 3 servers shown.").waitFor();
   const nc = await connect({ servers: n1.url, name: "order-service" });
   const till = await connect({ servers: berlin.url, name: `=till ${MARKUP}` });
   try {
@@ -77,6 +77,11 @@ async function tourOfCluster([n1, , n3, , berlin]) {
     await (await jetstreamManager(till)).streams.add({ name: "SALES", subjects: ["sales"] });
     await jetstream(till).publish("sales", "sold in Berlin");
     await n3.kill();
+    await page.locator("#findings li", { hasText: "30 consumers have no subscriber" }).getByText("30 on other servers, named only after a login").waitFor();
+    await page.locator("#findings li", { hasText: "1 stream is unavailable" }).waitFor();
+    assert.doesNotMatch(await page.content(), /AUDIT|INVOICES|printer|berlin/);
+    await inspect(page, "overview-without-login");
+    await seeMore(page, SYS);
     await headline.getByText("Stream AUDIT is unavailable · server n3 is offline · 2 streams have an offline replica · consumer shipping has a backlog that nobody pulls · 30 consumers have no subscriber").waitFor();
     await page.locator("#findings li", { hasText: "30 consumers have no subscriber" }).waitFor();
     await page.locator(".tile", { hasText: "Writes to streams" }).locator("polyline").first().waitFor({ state: "attached" });
@@ -118,6 +123,13 @@ async function tourOfCluster([n1, , n3, , berlin]) {
     await inspect(page, "stream-dark");
     await page.setViewportSize({ width: 360, height: 740 });
     await picture(page, "stream-narrow");
+
+    await page.setViewportSize({ width: 1280, height: 800 });
+    await press(page, "Log out");
+    await follow(page, "Clients");
+    await page.getByText("Without a login, this shows only what n1 holds").waitFor();
+    await row(page, /^order-service/);
+    assert.doesNotMatch(await page.content(), /=till/);
 
     // Messages come from wherever the stream is: another cluster, or another domain.
     await jetstream(nc).publish("returns.1", "too small");
@@ -333,6 +345,21 @@ const cases = {
     await server.start();
     const answer = await (await fetch(new URL("ui/messages", server.ports.monitoring[0]))).json();
     assert.deepEqual(answer, { available: false, reason: "Messages are shown to users only, and this server has none." });
+  },
+
+  async shows_a_cluster_without_users_to_a_guest() {
+    const ports = await freePorts(2);
+    const routes = ports.map((port) => `"nats://127.0.0.1:${port}"`);
+    const servers = ports.map((port, at) => new Server(`server_name: g${at}\n${CONSOLE}cluster { name: c, listen: "127.0.0.1:${port}", routes: [${routes}] }`));
+    try {
+      await Promise.all(servers.map((server) => server.start()));
+      const nc = await connect({ servers: servers[1].url, name: "elsewhere", reconnect: false });
+      const page = await open(servers[0], "#/clients");
+      await row(page, /^elsewhere/);
+      await Promise.all([nc.close(), close(page)]);
+    } finally {
+      await Promise.all(servers.map((server) => server.remove()));
+    }
   },
 
   async shows_the_whole_cluster_with_a_dead_server() {

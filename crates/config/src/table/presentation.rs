@@ -29,7 +29,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             default: "true",
             example: "false",
             reload: Reload::Logged(|a, b| value_line("http_console", &a.console, &b.console)),
-            about: "Serves the [web console](console.md) at `/ui`.",
+            about: "Serves the [web console](console.md) at `/ui`. If it is off, the consoles of other servers get only this server's health.",
             read: |_, value, p, f| set(&mut p.console, f.flag(value)),
         },
         Key {
@@ -39,7 +39,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             reload: Reload::Logged(|a, b| {
                 value_line("http_console_messages", &a.console_messages, &b.console_messages)
             }),
-            about: "Lets users log in to the console and read or follow the messages, values and objects that their permissions allow.",
+            about: "Lets the console's users read or follow the messages, values and objects that their permissions allow.",
             read: |_, value, p, f| set(&mut p.console_messages, f.flag(value)),
         },
         Key {
@@ -51,6 +51,26 @@ pub(crate) static TOP: Section<Presentation> = Section {
             }),
             about: "With `http_console_messages`, also lets them publish, create, edit, delete and redrive there, within their permissions.",
             read: |_, value, p, f| set(&mut p.console_actions, f.flag(value)),
+        },
+        Key {
+            names: &["http_hosts"],
+            default: "[]",
+            example: "[\"nats.example.com\"]",
+            reload: Reload::Logged(|a, b| {
+                let list = |p: &Presentation| format!("{:?}", p.http_hosts);
+                value_line("http_hosts", &list(a), &list(b))
+            }),
+            about: "The [host names](monitoring-reference.md#other-web-sites) under which `/ui`, `/metrics`, `/findingz` and `/slowz` may be opened, besides addresses and local names.",
+            read: |name, value, p, f| {
+                p.http_hosts = f.texts(name, value);
+                let is_part = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+                let is_name = |host: &&String| !host.is_empty() && host.chars().all(is_part);
+                if let Some(host) = p.http_hosts.iter().find(|host| !is_name(host)) {
+                    let text =
+                        format!("http_hosts takes names without a scheme, port or wildcard, not {host:?}");
+                    f.error(value, text);
+                }
+            },
         },
     ],
 };

@@ -117,6 +117,14 @@ impl<S: Socket> Connection<S> {
         self.confirm(&format!("CONNECT {}\r\n", request.connect())).await
     }
 
+    /// Subscribes to the responses to its requests.
+    ///
+    /// # Errors
+    /// The user may not subscribe to its inbox.
+    pub async fn open_inbox(&mut self) -> Result<(), Failure> {
+        self.confirm(&format!("SUB {}.* 1\r\n", self.inbox)).await
+    }
+
     pub(super) async fn subscribe(&mut self, filter: &str) -> Result<(), Failure> {
         // Without a PING, since messages may arrive before its PONG. The caller sees a refusal when it reads.
         self.send(format!("SUB {filter} 1\r\n").as_bytes()).await
@@ -209,7 +217,7 @@ impl<S: Socket> Connection<S> {
         body: &str,
     ) -> Result<Delivery, Failure> {
         if self.requests == 0 {
-            self.confirm(&format!("SUB {}.* 1\r\n", self.inbox)).await?;
+            self.open_inbox().await?;
         }
         self.requests += 1;
         let reply = format!("{}.{}", self.inbox, self.requests);

@@ -37,6 +37,8 @@ pub(crate) struct Group {
     #[serde(flatten)]
     pub(super) rule: &'static Rule,
     pub(super) count: usize,
+    /// How many of them the viewer may not know by name.
+    pub(super) hidden: usize,
     pub(super) examples: Vec<Example>,
     /// The site, account, stream and consumer of every subject. A server has only its name, in the last place.
     #[serde(skip)]
@@ -64,17 +66,21 @@ pub(super) struct Example {
 struct Groups(BTreeMap<usize, Group>);
 
 impl Groups {
-    fn add(&mut self, site: &str, subject: Subject, Problem { rule, cause }: Problem) {
+    fn group(&mut self, rule: &'static Rule) -> &mut Group {
         let position = rules::ALL.iter().position(|known| known.id == rule.id);
-        let group = self
-            .0
+        self.0
             .entry(position.unwrap_or(usize::MAX))
             .or_insert_with(|| Group {
                 rule,
                 count: 0,
+                hidden: 0,
                 examples: Vec::new(),
                 members: HashSet::new(),
-            });
+            })
+    }
+
+    fn add(&mut self, site: &str, subject: Subject, Problem { rule, cause }: Problem) {
+        let group = self.group(rule);
         let names = match rule.scope {
             Scope::Server => ["", "", "", &*subject.server],
             _ => [site, &subject.account, &subject.stream, &subject.consumer],
@@ -174,11 +180,35 @@ impl Groups {
             }
         }
     }
+
+    /// Adds the findings of which only counts are known. The rows may have shown some of them already.
+    fn add_hidden(&mut self, reports: &[Report]) {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        let hidden = reports.iter().filter_map(|report| report.hidden.as_ref());
+        for (id, count) in hidden.flat_map(|hidden| &hidden.findings) {
+            let sum = counts.entry(id).or_default();
+            *sum = sum.saturating_add(usize::try_from(*count).unwrap_or(usize::MAX));
+        }
+        for finding in reports.iter().flat_map(|report| report.findings.iter().flatten()) {
+            counts
+                .entry(&finding.rule)
+                .and_modify(|sum| *sum = sum.saturating_add(1));
+        }
+        for (rule, count) in counts
+            .into_iter()
+            .filter_map(|(id, count)| Some((Rule::by_id(id)?, count)))
+        {
+            let group = self.group(rule);
+            group.hidden = count.saturating_sub(group.count);
+            group.count += group.hidden;
+        }
+        self.0.retain(|_, group| group.count > 0);
+    }
 }
 
 fn of_server(row: &ServerRow) -> Option<Problem> {
     Some(match row.state {
-        ServerState::Ok => return None,
+        ServerState::Ok | ServerState::Hidden => return None,
         ServerState::Offline => rules::SERVER_OFFLINE.because(""),
         ServerState::Silent => INCOMPLETE.because("it is connected, but sent no report in time: it is overloaded, or the system account does not reach it"),
         ServerState::Outdated => INCOMPLETE.because("it runs an older version, which sends no report"),
@@ -191,5 +221,6 @@ pub(super) fn find(snapshot: &Snapshot, reports: &[Report]) -> Vec<Group> {
     groups.add_rows(snapshot);
     groups.add_meta_groups(reports);
     groups.add_reported(reports);
+    groups.add_hidden(reports);
     groups.0.into_values().collect()
 }

@@ -126,7 +126,14 @@ pub(super) fn begin(snapshot: &mut Snapshot, reports: &[Report]) {
         .front()
         .map(|(at, _)| *at)
         .filter(|_| is_complete);
-    for row in &mut snapshot.streams {
+    if snapshot.is_restricted {
+        // Later samples count the writes to visible streams only.
+        for (_, values) in &mut snapshot.history.0 {
+            values[2] = f32::NAN;
+        }
+    }
+    // Only a stream's leader records its writes.
+    for row in snapshot.streams.iter_mut().filter(|row| !row.is_leader_hidden) {
         let of_site = recordings().filter(|(report, _)| site(report) == row.site);
         row.history = History::recorded(of_site.filter_map(|(_, recording)| {
             Some((

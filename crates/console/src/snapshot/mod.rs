@@ -41,6 +41,8 @@ pub struct Snapshot {
     pub(crate) findings: Vec<Group>,
     /// Messages per second from clients, to clients, and into streams.
     pub(crate) history: History,
+    /// Whether the deployment may have more than its viewer sees.
+    pub(crate) is_restricted: bool,
 }
 
 impl Snapshot {
@@ -74,6 +76,7 @@ impl Snapshot {
             mqtt: mqtt::rows(reports, &consumers),
             streams,
             consumers,
+            is_restricted: answers.is_restricted,
             ..Self::default()
         };
         if previous.is_empty() {
@@ -90,10 +93,13 @@ impl Snapshot {
         self.servers.is_empty()
     }
 
-    /// The id of the server `name`, if it has sent a report.
-    pub fn server_id(&self, name: &str) -> Option<&str> {
+    /// The id of the server `name`, if the viewer may ask it about its client `cid`. A server that hides nothing may have
+    /// more clients than its report lists.
+    pub fn id_for_client(&self, name: &str, cid: u64) -> Option<&str> {
         let server = self.servers.iter().find(|server| server.name == name)?;
-        Some(&server.info.as_ref()?.server_id)
+        let mut clients = self.clients.iter().chain(&self.closed_clients);
+        let is_shown = !server.is_restricted || clients.any(|client| client.is(name, cid));
+        Some(&server.info.as_ref().filter(|_| is_shown)?.server_id)
     }
 
     /// Whether a request about `stream` from the collecting server could reach another stream of the same name. Only a
@@ -108,15 +114,18 @@ impl Snapshot {
         stream.domain.is_empty() && stream.site != self.own_site && self.streams.iter().any(could_answer)
     }
 
-    /// The servers that may be running, and have sent no report.
+    /// The servers that may be running, and do not report their streams.
     pub fn unreported(&self) -> BTreeSet<String> {
-        let unreported = self.servers.iter().filter(|server| server.state.is_unreported());
+        let unreported = self
+            .servers
+            .iter()
+            .filter(|server| server.state.is_unreported() || server.is_console_off);
         unreported.map(|server| server.name.clone()).collect()
     }
 }
 
 /// The scope in which a server's stream names are unique: its JetStream domain, or else its cluster or itself.
-fn site(report: &Report) -> &str {
+pub(crate) fn site(report: &Report) -> &str {
     match (&report.server, &report.meta) {
         (server, _) if !server.domain.is_empty() => &server.domain,
         // A meta group can span clusters, so it has no name. Domains and servers cannot have this one.

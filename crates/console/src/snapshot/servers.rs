@@ -25,12 +25,14 @@ pub(crate) enum ServerState {
     /// Running a version that sends no report.
     Outdated,
     Unhealthy,
+    /// Online, and outside of what the viewer may see.
+    Hidden,
     Ok,
 }
 
 impl ServerState {
     pub(super) const fn is_unreported(self) -> bool {
-        matches!(self, Self::Silent | Self::Outdated)
+        matches!(self, Self::Silent | Self::Outdated | Self::Hidden)
     }
 }
 
@@ -41,6 +43,7 @@ impl From<ServerState> for &'static str {
             ServerState::Silent => "silent",
             ServerState::Outdated => "outdated",
             ServerState::Unhealthy => "unhealthy",
+            ServerState::Hidden => "hidden",
             ServerState::Ok => "ok",
         }
     }
@@ -53,6 +56,9 @@ pub(crate) struct ServerRow {
     pub(super) state: ServerState,
     pub(super) is_meta_leader: bool,
     pub(crate) info: Option<ServerInfo>,
+    /// Whether its report has more than the viewer may see.
+    pub(super) is_restricted: bool,
+    pub(super) is_console_off: bool,
     pub(super) replicas: Option<u64>,
     pub(super) in_rate: Option<f64>,
     pub(super) out_rate: Option<f64>,
@@ -72,6 +78,8 @@ impl ServerRow {
             state,
             is_meta_leader: false,
             info: None,
+            is_restricted: false,
+            is_console_off: false,
             replicas: None,
             in_rate: None,
             out_rate: None,
@@ -80,8 +88,9 @@ impl ServerRow {
         }
     }
 
-    fn reported(report: &Report) -> Self {
+    fn reported(report: &Report, is_own: bool) -> Self {
         let info = &report.server;
+        let hidden = report.hidden.as_ref().filter(|_| !is_own);
         let state = if info.health_error.is_empty() {
             ServerState::Ok
         } else {
@@ -93,7 +102,11 @@ impl ServerRow {
                 .as_ref()
                 .is_some_and(|meta| meta.is_leader && meta.is_current),
             info: Some(info.clone()),
-            replicas: Some(report.replicas.len() as u64),
+            is_restricted: hidden.is_some(),
+            is_console_off: hidden.is_some_and(|hidden| hidden.is_console_off),
+            replicas: Some(
+                (report.replicas.len() as u64).saturating_add(hidden.map_or(0, |hidden| hidden.replicas)),
+            ),
             ..Self::new(&info.server_name, &info.cluster_name, state)
         }
     }
@@ -133,20 +146,28 @@ pub(super) fn state_of(servers: &[ServerRow], name: &str) -> ServerState {
     found.map_or(ServerState::Offline, |at| servers[at].state)
 }
 
+/// Whether the server `name` may have a replica that the viewer does not learn of.
+pub(super) fn is_unseen(servers: &[ServerRow], name: &str) -> bool {
+    let found = servers.binary_search_by(|server| (*server.name).cmp(name));
+    found.is_ok_and(|at| servers[at].is_restricted || servers[at].state.is_unreported())
+}
+
 /// Lists every server that answered, that a meta group or a route names, or that answered recently, by name.
 pub(super) fn merge(answers: &Answers, previous: &[ServerRow], now_ms: i64) -> Vec<ServerRow> {
     let reports = &answers.reports;
-    let reported = reports.iter().map(ServerRow::reported);
-    let outdated = answers
-        .outdated
-        .iter()
-        .map(|name| ServerRow::new(name, "", ServerState::Outdated));
-    let silent = answers
-        .silent
-        .iter()
-        .map(|name| ServerRow::new(name, "", ServerState::Silent));
+    let reported = (0..)
+        .zip(reports)
+        .map(|(at, report)| ServerRow::reported(report, at == 0));
+    let unreported = [
+        (&answers.outdated, ServerState::Outdated),
+        (&answers.silent, ServerState::Silent),
+        (&answers.hidden, ServerState::Hidden),
+    ];
+    let unreported = unreported
+        .into_iter()
+        .flat_map(|(names, state)| names.iter().map(move |name| ServerRow::new(name, "", state)));
     let mut rows = BTreeMap::new();
-    for mut row in reported.chain(outdated).chain(silent) {
+    for mut row in reported.chain(unreported) {
         row.last_seen_ms = Some(now_ms);
         rows.entry(row.name.clone()).or_insert(row);
     }
@@ -183,7 +204,13 @@ pub(super) fn merge(answers: &Answers, previous: &[ServerRow], now_ms: i64) -> V
             );
         }
     }
-    for row in previous {
+    // A server of another cluster may only have left the viewer's sight.
+    let own_cluster = reports.first().map(|own| &own.server.cluster_name);
+    let is_own = |row: &ServerRow| !row.cluster.is_empty() && Some(&row.cluster) == own_cluster;
+    for row in previous
+        .iter()
+        .filter(|row| !answers.is_restricted || is_own(row))
+    {
         if row
             .last_seen_ms
             .is_some_and(|at| now_ms.saturating_sub(at) < REMEMBERED_MS)
@@ -234,6 +261,12 @@ pub(crate) struct ClientRow {
     slow: Option<SlowClient>,
     #[serde(flatten)]
     client: Client,
+}
+
+impl ClientRow {
+    pub(super) fn is(&self, server: &str, cid: u64) -> bool {
+        self.client.cid == cid && self.server == server
+    }
 }
 
 impl Row for ClientRow {

@@ -7,7 +7,7 @@ use natterjack_jsapi::extensions::tier;
 use serde::Serialize;
 
 use super::history::History;
-use super::servers::{ServerRow, ServerState, state_of};
+use super::servers::{ServerRow, ServerState, is_unseen, state_of};
 use super::site;
 use crate::report::{Assignment, Meta, Origin, Replica, Report, StreamConfig, StreamState, Tier};
 use crate::table::{Cell, Column, Row};
@@ -36,6 +36,8 @@ pub(crate) enum Health {
     Behind,
     /// Its mirror or one of its sources has an error.
     SourceFailing,
+    /// Nothing is wrong here, and its leader is on a server that the viewer may not see.
+    Hidden,
     Ok,
 }
 
@@ -51,6 +53,7 @@ impl From<Health> for &'static str {
             Health::Degraded => "degraded",
             Health::Behind => "behind",
             Health::SourceFailing => "source_failing",
+            Health::Hidden => "hidden",
             Health::Ok => "ok",
         }
     }
@@ -77,6 +80,9 @@ pub(crate) struct StreamRow {
     pub(crate) kind: &'static str,
     pub(super) state: Health,
     pub(super) leader: String,
+    /// Whether the viewer may not see what its leader reports.
+    #[serde(skip)]
+    pub(super) is_leader_hidden: bool,
     config: StreamConfig,
     /// From the leader, or else from the replica with the highest sequence.
     pub(crate) stored: Option<StreamState>,
@@ -211,7 +217,7 @@ impl Sources<'_> {
         let newest = leaders.max_by_key(|(_, replica)| replica.state.last_seq);
         newest.map(|(server, _)| *server).or_else(|| {
             let mut named = self.replicas.iter().map(|(_, replica)| &*replica.group.leader);
-            named.find(|name| state_of(servers, name).is_unreported())
+            named.find(|name| self.replica(name).is_none() && is_unseen(servers, name))
         })
     }
 
@@ -248,7 +254,7 @@ fn health(row: &StreamRow, has_reports: bool, servers: &[ServerRow]) -> Health {
             .filter(|replica| replica.state == state)
             .count()
     };
-    let is_unreported = |replica: &ReplicaRow| state_of(servers, &replica.server).is_unreported();
+    let is_unreported = |replica: &ReplicaRow| is_unseen(servers, &replica.server);
     if count("offline") == row.replicas.len() {
         Health::Offline
     } else if row.leader.is_empty() {
@@ -268,6 +274,8 @@ fn health(row: &StreamRow, has_reports: bool, servers: &[ServerRow]) -> Health {
         Health::Behind
     } else if row.origins.iter().any(|origin| origin.error.is_some()) {
         Health::SourceFailing
+    } else if row.is_leader_hidden {
+        Health::Hidden
     } else {
         Health::Ok
     }
@@ -280,6 +288,13 @@ pub(super) fn merge(sources: &Sources<'_>, servers: &[ServerRow]) -> StreamRow {
         let replicas = sources.replicas.iter().map(|(_, replica)| *replica);
         replicas.max_by_key(|replica| replica.state.last_seq)
     });
+    let is_hidden = |name: &str| {
+        sources.replica(name).is_none()
+            && !matches!(
+                state_of(servers, name),
+                ServerState::Silent | ServerState::Outdated
+            )
+    };
     let name = &sources.config.name;
     let label = sources.report.account_labels.get(sources.account);
     let mut row = StreamRow {
@@ -295,6 +310,7 @@ pub(super) fn merge(sources: &Sources<'_>, servers: &[ServerRow]) -> StreamRow {
         },
         state: Health::Ok,
         leader: leader.unwrap_or_default().to_owned(),
+        is_leader_hidden: leader.is_some_and(is_hidden),
         config: sources.config.clone(),
         stored: best.map(|replica| replica.state.clone()),
         replicas: members

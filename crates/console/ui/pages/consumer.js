@@ -1,6 +1,6 @@
 // The page of one consumer: its state, and after a login its position, blocked keys, dead letters and configuration.
 
-import { get, href, messageOf, streamHref } from "../api.js";
+import { get, href, messageOf, sight, streamHref } from "../api.js";
 import { tile } from "../chart.js";
 import { stateBadge } from "../columns.js";
 import { alertBox, deletion } from "../dialogs.js";
@@ -168,7 +168,7 @@ export function consumerPage({ site, account, stream: streamName, name }) {
     stream = { ...answer.stream, is_shadowed: answer.is_shadowed };
     const { rows } = await get("api/consumers", { site: stream.site, account, stream: streamName, name });
     const row = rows.find((/** @type {Consumer} */ row) => row.site === stream.site && row.name === name);
-    return row ?? Promise.reject(Object.assign(new Error(`The stream ${streamName} has no consumer ${name}.`), { status: 404 }));
+    return row ?? Promise.reject(Object.assign(new Error(`The stream ${streamName} has no consumer ${name}${sight.isRestricted ? ", or it needs a login that may see it" : ""}.`), { status: 404 }));
   }
 
   async function refresh() {

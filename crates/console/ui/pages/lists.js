@@ -11,7 +11,7 @@ import { topology } from "./topology.js";
 
 /** @typedef {(params: Record<string, string>) => import("../types.js").View} Page */
 
-const STREAM_STATES = ["offline", "no_leader", "damaged", "refusing", "tier_failing", "unknown", "degraded", "behind", "source_failing", "ok"];
+const STREAM_STATES = ["offline", "no_leader", "damaged", "refusing", "tier_failing", "unknown", "degraded", "behind", "source_failing", "hidden", "ok"];
 
 /**
  * The options of a table that is a page. Its search and position are kept in the address, for links and the Back button.
@@ -61,7 +61,7 @@ export const clientsPage = (params) => stack(
 
 /** @type {Page} */
 export function serversPage(params) {
-  const states = ["offline", "silent", "outdated", "unhealthy", "ok"];
+  const states = ["offline", "silent", "outdated", "unhealthy", "hidden", "ok"];
   return stack(
     table({ ...asPage("servers", "Servers", params), columns: SERVERS, states, key: (s) => s.name }),
     topology(),

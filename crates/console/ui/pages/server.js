@@ -33,7 +33,9 @@ function summary({ server, history }) {
       chartTile("Messages from clients", history, 0, rate),
       chartTile("Messages to clients", history, 1, rate)),
     h("section", {}, facts([
-      ["Problem", info ? sentence(info.health_error) : "It has sent no report."],
+      ["Problem", info ? sentence(info.health_error) : server.state !== "hidden" && "It has sent no report."],
+      ["Not shown", server.is_console_off ? "Its streams, clients, tiers and links, since its http_console is off."
+        : (server.is_restricted || server.state === "hidden") && "Its streams, clients, tiers and links need a login that may see them."],
       ["Cluster", server.cluster],
       ["JetStream domain", info?.domain],
       ["Role", server.is_meta_leader && "meta leader"],

@@ -1,6 +1,6 @@
 // The picture of the servers: clusters as boxes, with their routes, the gateways between them, and leaf nodes below.
 
-import { get } from "../api.js";
+import { get, sight } from "../api.js";
 import { h, section, svg, update } from "../dom.js";
 import { plural } from "../format.js";
 import { stateOf } from "../sentences.js";
@@ -107,7 +107,7 @@ function drawBox({ name, dots, x, y, width, height }) {
   return name && svg("g", {},
     svg("rect", { x: x - width / 2, y: y - height / 2, width, height, rx: 12 }),
     svg("text", { class: "cluster", x: x - width / 2 + 12, y: y - height / 2 + 20 }, shorten(name)),
-    !dots.length && svg("text", { class: "note", x, y: y + 10 }, "no reports"));
+    !dots.length && svg("text", { class: "note", x, y: y + 10 }, sight.isRestricted ? "not shown" : "no reports"));
 }
 
 /** @param {Dot} dot */

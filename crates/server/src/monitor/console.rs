@@ -8,17 +8,14 @@ mod login;
 mod oidc;
 pub(crate) mod recorder;
 mod report;
+mod tickets;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY,
-    X_CONTENT_TYPE_OPTIONS,
-};
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY};
 use hyper::{Method, Request, Response, StatusCode};
 use natterjack_console::api::{self, Answer};
 use natterjack_console::recording::Recording;
@@ -28,6 +25,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::collect::send_report;
+use super::access::HttpClient;
 use super::query::Query;
 use crate::server::Server;
 
@@ -38,15 +36,7 @@ pub(crate) struct Console {
     recording: Mutex<Recording>,
     challenges: login::Challenges,
     feeds: feeds::Feeds,
-}
-
-/// The HTTP client of a console request.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct HttpClient {
-    /// The address of the browser, or of a proxy in front of it.
-    pub(super) address: SocketAddr,
-    /// Whether the connection uses HTTPS.
-    pub(super) is_encrypted: bool,
+    tickets: tickets::Tickets,
 }
 
 /// Whether the console is enabled, and answers requests for `path`. `/ui/` is its page only for the answer of an OIDC
@@ -77,20 +67,15 @@ pub(super) async fn handle(
         return response;
     }
     let is_post = request.method() == Method::POST;
-    let endpoint = api::ENDPOINTS
-        .into_iter()
-        .find(|name| path.strip_prefix("/ui/api/") == Some(name));
-    let answer = match (path, endpoint) {
-        (_, Some(endpoint)) => {
-            let query = Query::parse(request.uri().query().unwrap_or_default());
-            query_cluster(server, endpoint, query).await
-        }
-        ("/ui/api/client", _) => {
-            let query = Query::parse(request.uri().query().unwrap_or_default());
-            client::details(server, &query).await.map(Answer::Json)
-        }
+    let answer = match (path, path.strip_prefix("/ui/api/")) {
+        (_, Some(endpoint)) => query_cluster(server, endpoint, &request, client).await,
+        ("/ui/view", _) if is_post => tickets::issue(server, request, client).await.map(Answer::Json),
         ("/ui/messages", _) if is_post => login::handle(server, request, client).await.map(Answer::Json),
-        ("/ui/messages", _) => Ok(Answer::Json(login::availability(&server.broker, client))),
+        ("/ui/messages", _) => Ok(Answer::Json(login::availability(
+            &server.broker,
+            request.headers(),
+            client,
+        ))),
         ("/ui/challenge", _) if is_post => login::challenge(server, request, client).await.map(Answer::Json),
         ("/ui/feed", _) if is_post => feeds::poll(server, request, client).await.map(Answer::Json),
         _ => Err(Failure::new(404, "There is no such page.")),
@@ -105,13 +90,22 @@ pub(super) async fn handle(
     }
 }
 
+/// Answers `/ui/api/…` from the view that the request's ticket opens.
 async fn query_cluster(
     server: &Arc<Server>,
-    endpoint: &'static str,
-    query: Query,
+    endpoint: &str,
+    request: &Request<Incoming>,
+    client: HttpClient,
 ) -> Result<Answer, Failure> {
+    let view = tickets::view(server, request.headers(), client)?;
+    let query = Query::parse(request.uri().query().unwrap_or_default());
+    if endpoint == "client" {
+        return client::details(server, &view, &query).await.map(Answer::Json);
+    }
+    let endpoint = api::ENDPOINTS.into_iter().find(|name| *name == endpoint);
+    let endpoint = endpoint.ok_or_else(|| Failure::new(404, "There is no such page."))?;
     // The page polls the overview. Its tables then use the same snapshot, so that typing never waits for a server.
-    let snapshot = collect::snapshot(server, endpoint == "overview").await?;
+    let snapshot = collect::snapshot(server, &view, endpoint == "overview").await?;
     let answer = move || api::answer(&snapshot, endpoint, &|name| query.text(name).map(str::to_owned));
     spawn_blocking(answer).await.map_err(internal_error)?
 }
@@ -124,14 +118,12 @@ fn respond_json(status: StatusCode, value: &Value) -> Response<Full<Bytes>> {
     respond(status, "application/json", value.to_string().into())
 }
 
-/// Unlike the monitoring pages, these responses allow no other origin to read them.
 fn respond(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     for (name, value) in [
         (CONTENT_TYPE, content_type),
         (CONTENT_SECURITY_POLICY, assets::SECURITY_POLICY),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
         (CACHE_CONTROL, "no-store"),
     ] {

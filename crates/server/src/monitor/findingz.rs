@@ -21,6 +21,7 @@ use natterjack_net::clock;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
+use super::access::{HttpClient, Pseudonyms};
 use super::{HttpError, healthz, jsz, slowz, varz, with_server_id};
 use crate::server::Server;
 
@@ -291,11 +292,21 @@ pub(super) async fn examine(server: &Server) -> Examination {
     all
 }
 
-/// Builds `/findingz`.
-pub(crate) async fn page(server: &Server) -> Result<Value, HttpError> {
-    let all = examine(server).await;
-    Ok(with_server_id(
+fn to_page(server: &Server, all: &Examination) -> Value {
+    with_server_id(
         &server.broker,
         json!({"findings": all.findings, "incomplete": all.is_partial}),
-    ))
+    )
+}
+
+/// Builds the response to the system account's `FINDINGZ`.
+pub(crate) async fn page(server: &Server) -> Result<Value, HttpError> {
+    Ok(to_page(server, &examine(server).await))
+}
+
+/// Builds `/findingz`, which needs no login.
+pub(super) async fn public_page(server: &Server, client: HttpClient) -> Value {
+    let mut all = examine(server).await;
+    Pseudonyms::new(server, server.jetstream().as_deref(), client).conceal_findings(&mut all.findings);
+    to_page(server, &all)
 }

@@ -184,6 +184,11 @@ fn check_imports(jetstream: &JetStream) -> Result<(), Unhealthy> {
     let Some((account, stream, why)) = node.and_then(|node| node.health().blocked_import(jetstream)) else {
         return Ok(());
     };
+    // The other stream may be on any server, and this page needs no login.
+    let why = match why.split_once(" stream \"") {
+        Some((start, _)) => format!("{start} another stream, which the log names"),
+        None => why,
+    };
     let text = format!("was imported and is not served: {why}; it is served once that stream is deleted");
     unhealthy_stream(account, stream, &text)
 }

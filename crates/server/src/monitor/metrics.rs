@@ -21,6 +21,7 @@ use natterjack_net::spawn::run_blocking;
 use natterjack_store::{Health, JournalStats};
 
 use self::text::Metrics;
+use super::access::{HttpClient, Pseudonyms};
 use super::query::Query;
 use super::{HttpError, healthz, varz};
 use crate::server::Server;
@@ -56,7 +57,7 @@ impl Consumers {
 }
 
 /// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
-pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpError> {
+pub(super) async fn page(server: &Server, query: &Query, client: HttpClient) -> Result<String, HttpError> {
     let consumers = Consumers::parse(query)?;
     let mut page = Metrics::default();
     page.exporter_prefix = exporter_prefix(query)?;
@@ -64,20 +65,23 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
     put_server(&mut page, &server.broker);
     mqtt::put(&mut page, server);
     tiers::put(&mut page, server).await;
-    findings::put(&mut page, server, consumers).await;
-    if let Some(jetstream) = server.jetstream() {
-        let availability = jetstream.availability();
+    let jetstream = server.jetstream();
+    let mut pseudonyms = Pseudonyms::new(server, jetstream.as_deref(), client);
+    findings::put(&mut page, server, consumers, &mut pseudonyms).await;
+    if let Some(jetstream) = jetstream.as_deref() {
+        let mut availability = jetstream.availability();
+        pseudonyms.conceal_streams(&mut availability);
         let has_leaders = availability.streams.iter().all(|stream| stream.has_leader);
         put_health(&mut page, has_leaders && healthz::failure(server).is_none());
-        put_store(&mut page, &jetstream);
-        put_usage(&mut page, &jetstream);
+        put_store(&mut page, jetstream);
+        put_usage(&mut page, jetstream);
         put_timings(&mut page, &server.jetstream_host.timings);
         run_blocking(availability.streams.len() >= BLOCKING_ROWS_MIN, || {
             cluster::put(&mut page, &availability);
-            streams::put_replicas(&mut page, &jetstream);
+            streams::put_replicas(&mut page, jetstream);
         });
         if consumers != Consumers::None {
-            streams::put_consumers(&mut page, &jetstream, consumers).await;
+            streams::put_consumers(&mut page, jetstream, consumers).await;
         }
     } else if server.broker.config.load().options.jetstream.enabled {
         // JetStream has stopped, for example because this server was removed from its cluster.

@@ -1,5 +1,6 @@
 //! HTTP monitoring: the server's state as JSON in nats-server's format, and as Prometheus metrics.
 
+mod access;
 pub(crate) mod accountz;
 mod connections;
 pub(crate) mod connz;
@@ -23,7 +24,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Body as _;
-use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
+use hyper::header::{
+    ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -35,8 +38,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
 use crate::server::Server;
+use access::HttpClient;
 use connections::{Activity, Connections, Watched};
-use console::{HttpClient, index};
+use console::index;
 use links::{gatewayz, leafz, routez};
 use query::Query;
 
@@ -124,6 +128,10 @@ async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool)
         let server = Arc::clone(&server);
         let client = HttpClient {
             address,
+            is_on_loopback: stream
+                .local_addr()
+                .ok()
+                .is_none_or(|own| own.ip().to_canonical().is_loopback()),
             is_encrypted,
         };
         connections.spawn(stream, |stream, activity| async move {
@@ -161,12 +169,7 @@ async fn serve(
         async move {
             // Not earlier: a pipelined request must not lift the write timeout of the response before it.
             activity.on_request();
-            let path = path(&server.broker, &request).to_owned();
-            let response = if console::serves(&server, &path, request.uri().query()) {
-                Box::pin(console::handle(&server, &path, request, client)).await
-            } else {
-                respond(handle(&server, &request).await)
-            };
+            let response = route(&server, request, client).await;
             activity.on_response(response.body().size_hint().lower());
             Ok::<_, Infallible>(response)
         }
@@ -175,6 +178,42 @@ async fn serve(
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await;
+}
+
+/// Answers a request, and says whether other web sites may read the response.
+async fn route(
+    server: &Arc<Server>,
+    request: Request<hyper::body::Incoming>,
+    client: HttpClient,
+) -> Response<Full<Bytes>> {
+    let path = path(&server.broker, &request).to_owned();
+    if !access::is_own_page(&path) {
+        let mut response = respond(handle(server, &request, client).await);
+        // Browser dashboards for nats-server rely on this header. Its `/debug/vars` lacks it.
+        let headers = response.headers_mut();
+        if path != "/debug/vars"
+            && headers
+                .get(CONTENT_TYPE)
+                .is_some_and(|kind| kind == "application/json")
+        {
+            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+        }
+        return response;
+    }
+    let mut response = if let Some(text) = access::refusal(&server.broker, &path, request.headers(), client) {
+        respond(Page::Text(StatusCode::FORBIDDEN, text + "\n"))
+    } else if console::serves(server, &path, request.uri().query()) {
+        Box::pin(console::handle(server, &path, request, client)).await
+    } else {
+        respond(handle(server, &request, client).await)
+    };
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(
+        "cross-origin-resource-policy",
+        HeaderValue::from_static("same-origin"),
+    );
+    response
 }
 
 /// The request path without `http_base_path`. A path outside that prefix matches no endpoint.
@@ -188,7 +227,7 @@ fn path<'a, B>(broker: &Broker, request: &'a Request<B>) -> &'a str {
     rest.unwrap_or("/..")
 }
 
-async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) -> Page {
+async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>, client: HttpClient) -> Page {
     let broker = &server.broker;
     let path = path(broker, request);
     let counted = if path == "/subscriptionsz" { "/subsz" } else { path };
@@ -209,9 +248,9 @@ async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
             }
             Err(error) => Err(error),
         },
-        "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
+        "/metrics" => metrics::page(server, &query, client).await.map(Page::Metrics),
         "/slowz" => slowz::page(server, &query).await.map(Page::Json),
-        "/findingz" => findingz::page(server).await.map(Page::Json),
+        "/findingz" => Ok(Page::Json(findingz::public_page(server, client).await)),
         "/ipqueuesz" => queues::page(server, &query).map(Page::Json),
         "/raftz" => Ok(match raftz::page(server, &query) {
             (StatusCode::OK, page) => Page::Json(page),
@@ -293,9 +332,6 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if let Some(location) = location {
         headers.insert(LOCATION, location);
-    }
-    if content_type == "application/json" {
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     }
     response
 }

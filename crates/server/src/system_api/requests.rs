@@ -187,7 +187,7 @@ impl Service for SystemRequests {
             return false;
         };
         if message.subject == REPORT_SUBJECT.as_bytes() {
-            console::send_report(server, dispatcher, reply, message.payload());
+            console::send_report(server, dispatcher, reply, message);
             return true;
         }
         let mut requester = Requester {

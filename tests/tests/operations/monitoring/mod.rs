@@ -1,6 +1,7 @@
 //! Pages of the monitoring port as tools read them: in parts, with details, and over connections that say nothing.
 //! Never tests values that other files test through the API.
 
+mod access;
 mod connections;
 mod findings;
 mod metrics;

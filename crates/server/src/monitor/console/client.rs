@@ -7,13 +7,13 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::Service;
 use natterjack_broker::system::request::Request;
-use natterjack_console::Failure;
 use natterjack_console::report::{ClientDetails, from_page};
+use natterjack_console::{Failure, api};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::collect;
+use super::collect::{self, View};
 use crate::monitor::connz;
 use crate::monitor::query::Query;
 use crate::server::Server;
@@ -69,25 +69,27 @@ async fn connz(server: &Server, id: &str, cid: u64) -> Option<Value> {
     )
 }
 
-pub(super) async fn details(server: &Arc<Server>, query: &Query) -> Result<Value, Failure> {
+pub(super) async fn details(server: &Arc<Server>, view: &Arc<View>, query: &Query) -> Result<Value, Failure> {
     let name = query.text("server").unwrap_or_default();
     let cid = query.unsigned("cid").ok().filter(|cid| *cid > 0);
     let cid = cid.ok_or_else(|| Failure::new(400, "The client's id must be a positive number."))?;
-    let snapshot = collect::snapshot(server, false).await?;
-    let page = match snapshot.server_id(name) {
-        Some(id) => connz(server, id, cid).await,
-        None => None,
-    };
-    let page = page.ok_or_else(|| Failure::new(503, format!("The server {name:?} does not answer.")))?;
-    let found = page["connections"].get(0);
-    let found = found.ok_or_else(|| {
-        Failure::new(
-            404,
-            format!("The server {name:?} does not remember a client {cid}."),
+    let snapshot = collect::snapshot(server, view, false).await?;
+    let missing = || {
+        api::missing(
+            &snapshot,
+            &format!("The server {name:?} does not remember a client {cid}"),
         )
-    })?;
+    };
+    let silent = || Failure::new(503, format!("The server {name:?} does not answer."));
+    // The request below has the rights of the system account.
+    let id = snapshot.id_for_client(name, cid).ok_or_else(missing)?;
+    let page = connz(server, id, cid).await.ok_or_else(silent)?;
+    let found = page["connections"].get(0).ok_or_else(missing)?;
     // Only the listed fields are passed on: `/connz` also has the client's JWT.
     let mut client: ClientDetails = from_page(found);
+    if id != server.broker.id && !view.viewer.sees_client(id, &client.client) {
+        return Err(missing());
+    }
     client
         .subscriptions_list_detail
         .sort_unstable_by(|a, b| a.subject.cmp(&b.subject));

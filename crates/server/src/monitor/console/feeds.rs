@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::HttpClient;
 use super::login::{Client, in_time, read_body};
+use crate::monitor::access::HttpClient;
 use crate::server::Server;
 
 const FEEDS_MAX: usize = 32;

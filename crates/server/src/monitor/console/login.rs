@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
+use hyper::HeaderMap;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use natterjack_broker::broker::Broker;
@@ -27,7 +28,7 @@ use serde_json::{Value, json};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 
-use super::HttpClient;
+use crate::monitor::access::{self, HttpClient};
 use crate::server::Server;
 
 /// Longest request, bytes. It may hold a message to publish.
@@ -44,7 +45,23 @@ const CHALLENGES_MAX: usize = 64;
 pub(super) struct Challenges(Mutex<HashMap<String, Client>>);
 
 /// Why the console accepts no logins, or `None` if it does.
-fn unavailable_reason(broker: &Broker, http_client: HttpClient) -> Option<&'static str> {
+pub(super) fn login_obstacle(broker: &Broker, http_client: HttpClient) -> Option<&'static str> {
+    let config = broker.config.load();
+    if !config.requires_auth() {
+        return Some("This server has no users who could log in.");
+    }
+    if access::requires_certificate(broker) {
+        return Some("Clients of this server need a certificate, which the console cannot present.");
+    }
+    let encryption = &config.tls.encryption;
+    if encryption.tls.is_some() && encryption.is_required() && !http_client.is_encrypted {
+        return Some("Passwords of this server go over TLS only: open the console on https_port.");
+    }
+    None
+}
+
+/// Why the console shows no messages, or `None` if it does.
+fn messages_obstacle(broker: &Broker, http_client: HttpClient) -> Option<&'static str> {
     let config = broker.config.load();
     if !config.presentation.console_messages {
         return Some("Messages are not shown here: http_console_messages is off.");
@@ -52,41 +69,44 @@ fn unavailable_reason(broker: &Broker, http_client: HttpClient) -> Option<&'stat
     if !config.requires_auth() {
         return Some("Messages are shown to users only, and this server has none.");
     }
-    let encryption = &config.tls.encryption;
-    let tls = encryption.tls.as_ref().filter(|_| encryption.is_required());
-    if tls.is_some_and(|tls| tls.verify || tls.map || !tls.pinned.is_empty()) {
-        return Some("Clients of this server need a certificate, which the console cannot present.");
-    }
-    if tls.is_some() && !http_client.is_encrypted {
-        return Some("Passwords of this server go over TLS only: open the console on https_port.");
-    }
-    None
+    login_obstacle(broker, http_client)
 }
 
 /// Reports whether the console can show messages, and if not, why. `actions` and `providers` are present if there
-/// are any.
-pub(super) fn availability(broker: &Arc<Broker>, http_client: HttpClient) -> Value {
-    let reason = unavailable_reason(broker, http_client);
+/// are any. `view` is present if a login can show more servers: `guest` needs none, and `reason` says why none is possible.
+pub(super) fn availability(broker: &Arc<Broker>, headers: &HeaderMap, http_client: HttpClient) -> Value {
+    let reason = messages_obstacle(broker, http_client);
     let mut answer = json!({"available": reason.is_none(), "reason": reason.unwrap_or_default()});
     if reason.is_none() && broker.config.load().presentation.console_actions {
         answer["actions"] = true.into();
     }
+    let obstacle = login_obstacle(broker, http_client);
     let providers = super::oidc::providers(broker);
-    if reason.is_none() && !providers.is_empty() {
+    if obstacle.is_none() && !providers.is_empty() {
         answer["providers"] = providers.into();
+    }
+    if !super::collect::is_alone(broker) {
+        let is_open = access::is_open_to(broker, http_client);
+        let foreign = access::foreign_host(broker, headers, http_client).filter(|_| is_open);
+        let reason = foreign.as_deref().or(obstacle).unwrap_or_default();
+        answer["view"] = json!({"guest": is_open && foreign.is_none(), "reason": reason});
     }
     answer
 }
 
-/// Checks that logins are possible, and reads the request's body.
+/// Checks that messages can be shown, and reads the request's body.
 pub(super) async fn read_body(
     broker: &Broker,
     request: hyper::Request<Incoming>,
     http_client: HttpClient,
 ) -> Result<Bytes, Failure> {
-    if let Some(reason) = unavailable_reason(broker, http_client) {
-        return Err(Failure::new(403, reason));
+    match messages_obstacle(broker, http_client) {
+        Some(reason) => Err(Failure::new(403, reason)),
+        None => read_json(request).await,
     }
+}
+
+pub(super) async fn read_json(request: hyper::Request<Incoming>) -> Result<Bytes, Failure> {
     // A cross-origin page cannot send this content type without a CORS preflight, which is not granted.
     let kind = request.headers().get(CONTENT_TYPE);
     if kind.is_none_or(|kind| kind.as_bytes() != b"application/json") {
@@ -116,7 +136,10 @@ pub(super) async fn challenge(
     http_client: HttpClient,
 ) -> Result<Value, Failure> {
     in_time(async {
-        read_body(&server.broker, request, http_client).await?;
+        if let Some(reason) = login_obstacle(&server.broker, http_client) {
+            return Err(Failure::new(403, reason));
+        }
+        read_json(request).await?;
         let (client, nonce) = Client::open(&server.broker, http_client.address).await?;
         if nonce.is_empty() {
             return Err(Failure::new(
@@ -150,14 +173,7 @@ pub(super) async fn handle(
                 "The console changes nothing here: http_console_actions is off.",
             ));
         }
-        let mut client = if request.nonce.is_empty() {
-            Client::open(broker, http_client.address).await?.0
-        } else {
-            let waiting = server.console.challenges.0.lock().remove(&request.nonce);
-            // Users can be bound to addresses, and the connection has that of the challenge.
-            let waiting = waiting.filter(|client| client.guard.0.address.ip() == http_client.address.ip());
-            waiting.ok_or_else(|| Failure::new(401, "The login took too long. Try again."))?
-        };
+        let mut client = Client::for_request(server, &request, http_client).await?;
         let outcome = client.run(&request).await;
         if outcome.is_ok() && request.op == Operation::Follow {
             return server.console.feeds.start(client, request.account, http_client);
@@ -214,7 +230,27 @@ impl Client {
         Ok((Self { guard, connection }, nonce))
     }
 
-    async fn run(&mut self, request: &Request) -> Result<Value, Failure> {
+    /// A new connection, or the one whose nonce `request` has signed.
+    pub(super) async fn for_request(
+        server: &Server,
+        request: &Request,
+        http_client: HttpClient,
+    ) -> Result<Self, Failure> {
+        if request.nonce.is_empty() {
+            return Ok(Self::open(&server.broker, http_client.address).await?.0);
+        }
+        let waiting = server.console.challenges.0.lock().remove(&request.nonce);
+        // Users can be bound to addresses, and the connection has that of the challenge.
+        let waiting = waiting.filter(|client| client.guard.0.address.ip() == http_client.address.ip());
+        waiting.ok_or_else(|| Failure::new(401, "The login took too long. Try again."))
+    }
+
+    /// The server's end of the connection.
+    pub(super) fn conn(&self) -> &Conn {
+        &self.guard.0
+    }
+
+    pub(super) async fn run(&mut self, request: &Request) -> Result<Value, Failure> {
         self.connection.log_in(request, rand::random()).await?;
         let account = Arc::clone(&self.guard.0.state.lock().account);
         let is_login = request.op == Operation::Login;
@@ -233,7 +269,7 @@ impl Client {
 
     /// Closes the connection and waits until the server has removed it, so that it does not count against the connection
     /// limits of the user's next request.
-    async fn close(self, broker: &Broker) {
+    pub(super) async fn close(self, broker: &Broker) {
         let id = self.guard.0.id;
         drop(self);
         while broker.connection(id).is_some() {

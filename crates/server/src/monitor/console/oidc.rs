@@ -11,9 +11,7 @@ use serde_json::{Value, json};
 /// Applies `describe` to each provider that the console offers, with its endpoints if they are known yet.
 fn offered<T>(broker: &Arc<Broker>, describe: impl Fn(&OidcProvider, Option<&Discovery>) -> T) -> Vec<T> {
     let config = broker.config.load();
-    let is_offered = |provider: &&OidcProvider| {
-        config.presentation.console_messages && provider.console_client_id.is_some()
-    };
+    let is_offered = |provider: &&OidcProvider| provider.console_client_id.is_some();
     let providers = config.logins.oidc.iter().filter(is_offered);
     providers
         .map(|provider| describe(provider, endpoints(broker, provider).as_deref()))

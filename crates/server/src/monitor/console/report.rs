@@ -1,17 +1,19 @@
 //! Builds this server's report for the console, from the monitoring pages and the local streams.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
+use natterjack_broker::broker::Broker;
 use natterjack_console::exchange::Wanted;
 use natterjack_console::report::{
-    self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, MQTT_ENTRIES_MAX, Member,
-    Meta, Replica, Report, STREAMS_MAX, from_page, subset,
+    self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, Link, MQTT_ENTRIES_MAX,
+    Member, Meta, Replica, Report, STREAMS_MAX, from_page, subset,
 };
+use natterjack_console::view::Audience;
 use natterjack_findings::capacity;
 use natterjack_findings::server::certificates;
 use natterjack_jetstream::meta::Assigned;
@@ -41,16 +43,20 @@ pub(super) async fn build(server: &Server, wanted: &Wanted) -> Report {
         .and_then(|jetstream| jetstream.cluster_node())
         .map(Arc::as_ref);
     report.meta = node.map(|node| meta(node, wanted, wanted.collector == server.broker.id));
+    // The leaders' reports may be hidden from the viewer.
+    let lists_all = wanted.collector == server.broker.id && wanted.audience != Audience::System;
+    let stands_in = |leader: &str| lists_all || leader.is_empty() || wanted.unreported.contains(leader);
     report.server.tiers = metrics::tiers::requests(server);
     let mut asking = Vec::<BoxFuture<'_, (Replica, bool)>>::new();
     for account in jetstream.iter().flat_map(|jetstream| jetstream.accounts()) {
         let (name, label) = (account.account.name.to_string(), account.account.tag());
         for stream in account.streams() {
             let (replica, own_name) = (replica(node, &name, &stream), &*server.broker.name);
+            let stands_in = stands_in(&replica.group.leader);
             asking.push(Box::pin(async move {
                 let mut replica = replica;
                 let details = async {
-                    add_details(&mut replica, &stream, node, own_name, wanted).await;
+                    add_details(&mut replica, &stream, node, own_name, stands_in).await;
                     add_failures(&mut replica.consumers, &stream).await;
                 };
                 let is_complete = timeout_at(deadline, details).await.is_ok();
@@ -120,6 +126,7 @@ fn core_report(server: &Server) -> Report {
         Some(gateways) => gateways.name().to_owned(),
         None => broker.cluster_name(),
     };
+    mark_unrestricted(broker, &mut report.links);
     report.server.domain.clone_from(&broker.options.jetstream.domain);
     report.server.usage = [capacity::of_server(&varz), capacity::reserved(&varz)].concat();
     let certificates = certificates(&varz).into_iter();
@@ -128,6 +135,31 @@ fn core_report(server: &Server) -> Report {
         .collect();
     report.server.health_error = healthz::failure(server).unwrap_or_default();
     report
+}
+
+/// Marks the leaf node connections for which this server sets no permissions.
+fn mark_unrestricted(broker: &Broker, links: &mut [Link]) {
+    let Some(leafnodes) = broker.leafnodes.get() else {
+        return;
+    };
+    let (leafs, remotes) = (leafnodes.links(), leafnodes.remotes());
+    let restricted = leafs
+        .iter()
+        .filter(|leaf| leaf.conn.state.lock().permissions.is_some());
+    let restricted: HashSet<[&str; 2]> = restricted
+        .map(|leaf| [&*leaf.remote_name, &leaf.account.name])
+        .collect();
+    let denying = remotes
+        .iter()
+        .filter(|remote| !remote.deny_imports.is_empty() || !remote.deny_exports.is_empty());
+    let denying: HashSet<&str> = denying.map(|remote| remote.local_account()).collect();
+    for link in links
+        .iter_mut()
+        .filter(|link| matches!(&*link.kind, "leaf" | "hub"))
+    {
+        link.is_unrestricted =
+            !restricted.contains(&[&*link.remote, &link.account]) && !denying.contains(&*link.account);
+    }
 }
 
 fn meta(node: &ClusterNode, wanted: &Wanted, is_collector: bool) -> Meta {
@@ -194,13 +226,14 @@ fn replica(node: Option<&ClusterNode>, account: &str, stream: &Stream) -> Replic
     }
 }
 
-/// Adds the stream's origins, tier and consumers. A follower lists only those that it serves, unless no leader will report.
+/// Adds the stream's origins, tier and consumers. A follower lists only those that it serves, unless it `stands_in`
+/// for a leader that will not report.
 async fn add_details(
     replica: &mut Replica,
     stream: &Stream,
     node: Option<&ClusterNode>,
     own_name: &str,
-    wanted: &Wanted,
+    stands_in: bool,
 ) {
     let config = stream.config();
     if replica.is_leader && (config.mirror.is_some() || !config.sources.is_empty()) {
@@ -214,8 +247,7 @@ async fn add_details(
             .as_ref()
             .map(subset);
     }
-    let leader = &replica.group.leader;
-    if !replica.is_leader && !leader.is_empty() && !wanted.unreported.contains(leader) {
+    if !replica.is_leader && !stands_in {
         let infos = stream.consumer_infos().await;
         let served = infos
             .iter()

@@ -9,6 +9,7 @@ use natterjack_findings::server::certificates;
 
 use super::Consumers;
 use super::text::{Column, Labels, Metrics};
+use crate::monitor::access::Pseudonyms;
 use crate::monitor::{findingz, varz};
 use crate::server::Server;
 
@@ -73,8 +74,14 @@ fn put_accounts(page: &mut Metrics, accounts: &[AccountUsage]) {
     page.table(ACCOUNT, &rows);
 }
 
-pub(super) async fn put(page: &mut Metrics, server: &Server, consumers: Consumers) {
-    let all = findingz::examine(server).await;
+pub(super) async fn put(
+    page: &mut Metrics,
+    server: &Server,
+    consumers: Consumers,
+    pseudonyms: &mut Pseudonyms<'_>,
+) {
+    let mut all = findingz::examine(server).await;
+    pseudonyms.conceal_findings(&mut all.findings);
     put_findings(page, &all.findings, consumers);
     put_accounts(page, &all.accounts);
     let name = "certificate_expiry_time_seconds";

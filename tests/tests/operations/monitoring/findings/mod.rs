@@ -17,6 +17,7 @@ use natterjack_tests::{
 };
 use serde_json::{Value, json};
 
+use super::access::{send, ticket};
 use super::{page, read};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -99,6 +100,21 @@ async fn doctor(server: &Server, user: &str) -> Outcome<Finished> {
     finish(&cli_binary()?, &args).await
 }
 
+/// The console's overview, as a user of the system account sees it in a cluster.
+async fn overview(server: &Server) -> Outcome<Value> {
+    // A login would count as a connection.
+    let has_links = !read(server, "/ui/messages").await?["view"].is_null();
+    let ticket = if has_links {
+        ticket(server, "sys").await?
+    } else {
+        String::new()
+    };
+    let (_, answer) = send(server, "/ui/api/overview", &ticket, "").await?;
+    Ok(serde_json::from_str(
+        answer.split_once("\r\n\r\n").ok_or("no body")?.1,
+    )?)
+}
+
 /// Waits until all three places report `rule` for the server, account, stream or consumer `name`. `doctor` must find it
 /// as each of `users`. The console is that of the first server, and the metrics are those of all.
 async fn see_as(users: &[&str], servers: &[Server], rule: &Rule, name: &str) -> Outcome {
@@ -106,7 +122,7 @@ async fn see_as(users: &[&str], servers: &[Server], rule: &Rule, name: &str) -> 
     let scope = scope.as_str().unwrap_or_default();
     let is_unnamed = rule.scope == Scope::Cluster;
     eventually(&format!("{id} of {name} in the console"), LIMIT, || async {
-        let overview = read(&servers[0], "/ui/api/overview").await?;
+        let overview = overview(&servers[0]).await?;
         let group = overview["findings"]
             .as_array()
             .into_iter()
@@ -128,9 +144,11 @@ async fn see_as(users: &[&str], servers: &[Server], rule: &Rule, name: &str) -> 
         );
         for server in servers {
             let (_, text) = page(server, "/metrics?names=own").await?;
+            // A stream without a replica on a running server has only a pseudonym here.
+            let is_about = |line: &str| is_unnamed || line.contains(&label) || line.contains("(hidden 1)");
             if text
                 .lines()
-                .any(|line| line.starts_with(&start) && (is_unnamed || line.contains(&label)))
+                .any(|line| line.starts_with(&start) && is_about(line))
             {
                 return Ok(Some(()));
             }
@@ -169,7 +187,7 @@ async fn see_nothing(server: &Server) -> Outcome {
     eventually("no findings", LIMIT, || async {
         let (_, metrics) = page(server, "/metrics?names=own").await?;
         let is_quiet = !metrics.contains("natterjack_finding{")
-            && read(server, "/ui/api/overview").await?["findings"] == json!([])
+            && overview(server).await?["findings"] == json!([])
             && doctor(server, "app").await?.status.success()
             && doctor(server, "sys").await?.status.success();
         Ok(is_quiet.then_some(()))

@@ -8,6 +8,7 @@ mod account;
 mod consumers;
 mod copy;
 mod cutover;
+mod inventory;
 mod original;
 mod origins;
 mod plan;

@@ -17,7 +17,7 @@ const LANE_BYTES_MAX: usize = 256 * 1024;
 /// Size of the responses in flight for one stream, bytes. Far more would make this client a slow consumer.
 const IN_FLIGHT_BYTES: usize = 2 * 1024 * 1024;
 
-/// The first message from `seq` on that matches `subject`.
+/// The first message from `seq` on that matches `subject`. `None` may also stand for a read error.
 pub(super) async fn next_message(
     old: &Side,
     stream: &str,
@@ -48,12 +48,22 @@ pub(super) struct Batch {
     pub(super) end: u64,
 }
 
+/// Why a lane has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LaneEnd {
+    Complete,
+    /// It has reached its limit of messages or bytes.
+    Cut,
+    /// The old side has returned no message: it has no later one, or cannot read the next.
+    NotFound,
+}
+
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
     old: &'a Side,
     stream: &'a str,
     /// Everything up to this sequence was read.
-    position: u64,
+    pub(super) position: u64,
     last: u64,
     lanes: usize,
     width: u64,
@@ -72,7 +82,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next batch, or `None` at the end.
+    /// The next batch, or `None` at the end. That is before `last` if the old side has returned no further message.
     pub(super) async fn next(&mut self) -> anyhow::Result<Option<Batch>> {
         if self.position >= self.last {
             return Ok(None);
@@ -81,21 +91,24 @@ impl<'a> Reader<'a> {
         let starts = starts.take_while(|after| *after < self.last).take(self.lanes);
         let lanes = try_join_all(starts.map(|after| self.read_lane(after))).await?;
         let count = lanes.len();
-        let (mut batch, mut is_cut) = (Batch::default(), false);
-        for (lane, is_complete) in lanes {
+        let (mut batch, mut end) = (Batch::default(), LaneEnd::Complete);
+        for (lane, lane_end) in lanes {
             batch.messages.extend(lane.messages);
-            (batch.end, is_cut) = (lane.end, !is_complete);
-            if is_cut {
+            (batch.end, end) = (lane.end, lane_end);
+            if end != LaneEnd::Complete {
                 break;
             }
         }
         self.position = batch.end;
-        self.adapt(&batch.messages, count, is_cut);
+        if end == LaneEnd::NotFound {
+            self.last = batch.end;
+        }
+        self.adapt(&batch.messages, count, end == LaneEnd::Cut);
         Ok(Some(batch))
     }
 
-    /// Returns the messages of the lane that starts after `after`, and whether these are all.
-    async fn read_lane(&self, after: u64) -> anyhow::Result<(Batch, bool)> {
+    /// Returns the messages of the lane that starts after `after`.
+    async fn read_lane(&self, after: u64) -> anyhow::Result<(Batch, LaneEnd)> {
         let last = after.saturating_add(self.width).min(self.last);
         let (mut lane, mut bytes) = (
             Batch {
@@ -111,11 +124,16 @@ impl<'a> Reader<'a> {
                     lane.messages.push(message);
                 }
                 // The sequences before a later message need no further request.
-                later => lane.end = later.map_or(self.last, |message| self.last.min(message.seq - 1)),
+                Some(later) => lane.end = self.last.min(later.seq - 1),
+                None => return Ok((lane, LaneEnd::NotFound)),
             }
         }
-        let is_complete = lane.end >= last;
-        Ok((lane, is_complete))
+        let end = if lane.end >= last {
+            LaneEnd::Complete
+        } else {
+            LaneEnd::Cut
+        };
+        Ok((lane, end))
     }
 
     fn adapt(&mut self, messages: &[FillMessage], lanes: usize, is_cut: bool) {

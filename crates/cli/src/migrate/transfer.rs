@@ -1,26 +1,29 @@
 //! One pass over the messages of a stream: copies the new ones, and removes those that the original has lost.
 //!
-//! The copy removes a message only on evidence from the old side, so it always has every message that the original has up
-//! to the copy's last sequence. Equal counts therefore mean equal content.
+//! A read that finds nothing may have failed, so it neither ends the copy nor removes from it until the original's
+//! [inventory](super::inventory) agrees. The final pass compares the inventories of both sides, since an old value that the
+//! copy has kept can make up for a new one that it lacks.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use anyhow::{bail, ensure};
 use futures_util::future::try_join;
-use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming::{FillMessage, Span};
 use natterjack_jsapi::stream::{StreamInfo, StreamState};
 
-use super::original::stream_info;
+use super::inventory::{self, Inventory, describe, difference, gaps, messages_min, overlap};
 use super::reader::{Reader, next_message, size_of};
-use super::side::{REQUESTS_MAX, Side, concurrently};
+use super::side::{REQUESTS_MAX, Side, Temporary, concurrently};
 use super::tally::Tally;
 use super::writer::Writer;
+use crate::view::human::plural;
 use crate::view::output::log;
 
 /// Number of deleted sequences up to which listing them is the cheapest way to find removals.
 const SHORT_LIST_MAX: u64 = 10_000;
-/// Number up to which the old side is asked to list them at all.
-const LIST_MAX: u64 = 1_000_000;
+/// What to do about messages that the old side cannot read.
+const REMEDY: &str = "repair its store, or leave the stream out with --exclude";
 /// Maximum number of written subjects that a pass remembers.
 const SUBJECTS_MAX: usize = 50_000;
 
@@ -33,23 +36,6 @@ pub(super) enum Pass {
     Verify,
     /// The original is closed. The copy gets its exact content, and the positions of its consumers.
     Final,
-}
-
-/// The sequences after `after` and up to `last` that are not among the ascending `present` ones.
-fn gaps(present: impl Iterator<Item = u64>, mut after: u64, last: u64) -> Vec<Span> {
-    let mut gaps = Vec::new();
-    for seq in present.chain([last.saturating_add(1)]) {
-        if seq - 1 > after {
-            gaps.push(Span::new(after + 1, seq - 1));
-        }
-        after = seq;
-    }
-    gaps
-}
-
-fn spans_of(deleted: &[u64]) -> Vec<Span> {
-    let runs = deleted.chunk_by(|a, b| a.saturating_add(1) == *b);
-    runs.map(|run| Span::new(run[0], run[run.len() - 1])).collect()
 }
 
 fn is_same(copy: &StreamState, original: &StreamState) -> bool {
@@ -87,32 +73,85 @@ impl<'a> Transfer<'a> {
         if self.writer.state.messages > 0 {
             self.writer.remove_before(self.original.state.first_seq).await?;
         }
-        let Some(subjects) = self.append().await? else {
+        let Some((subjects, read)) = self.append().await? else {
             return Ok(false);
         };
         let state = &self.original.state;
-        self.writer.set_range(state).await?;
-        let differs = |copy: &StreamState| match pass {
-            Pass::Final => !is_same(copy, state),
-            // The copy has fewer messages if some were removed while it was read.
-            Pass::Live | Pass::Verify => copy.messages > state.messages,
-        };
+        let rest = gaps([].into_iter(), read, state.last_seq);
+        if self.are_gone(&rest, &mut None).await? {
+            self.writer.set_range(state).await?;
+        }
         if state.num_deleted > SHORT_LIST_MAX {
             self.remove_superseded(&subjects).await?;
         }
-        let mut is_done = !differs(&self.writer.state);
-        if !is_done && state.num_deleted <= LIST_MAX {
-            let later = self.remove_listed().await?;
-            is_done = pass != Pass::Final || is_same(&self.writer.state, &later);
+        let is_done = match (pass, self.writer.state.messages.cmp(&state.messages)) {
+            (Pass::Final, _) => state.num_deleted == 0 && is_same(&self.writer.state, state),
+            // Some may have been removed while the original was read.
+            (_, Ordering::Less) => self.writer.state.messages >= self.messages_min().await?,
+            (_, order) => order.is_eq(),
+        };
+        let is_intact = match is_done {
+            true => Some(true),
+            false => self.compare_inventories().await?,
+        };
+        match is_intact.or_else(|| is_same(&self.writer.state, state).then_some(true)) {
+            Some(true) if pass != Pass::Verify => Ok(true),
+            Some(false) => Ok(false),
+            _ => self.compare_all(pass).await,
         }
-        if is_done && pass != Pass::Verify {
-            return Ok(true);
-        }
-        self.compare_all().await
     }
 
-    /// Copies the new messages, and returns the subjects on which they may have replaced older ones.
-    async fn append(&mut self) -> anyhow::Result<Option<BTreeSet<String>>> {
+    /// The fewest messages that the original still has of those that this pass covers.
+    async fn messages_min(&self) -> anyhow::Result<u64> {
+        let later = inventory::state(self.old, self.name(), "").await?;
+        Ok(messages_min(&later, self.original.state.last_seq))
+    }
+
+    async fn inventory(&self) -> anyhow::Result<Option<Inventory>> {
+        let (name, state) = (self.name(), &self.original.state);
+        match Inventory::get(self.old, name, state).await? {
+            Some(later) if later.last_seq < state.last_seq => {
+                Err(Temporary(format!("stream {name} has gone back on the old side")).into())
+            }
+            later => Ok(later),
+        }
+    }
+
+    /// Fails unless the old side can read the first of the `missing` messages, which it has by its inventory.
+    async fn check_readable(&self, missing: &[Span]) -> anyhow::Result<()> {
+        let Some(seq) = missing.first().map(|span| span.first) else {
+            return Ok(());
+        };
+        let found = next_message(self.old, self.name(), seq, ">").await?;
+        ensure!(
+            found.is_some_and(|message| message.seq == seq),
+            "{} has message {seq} and cannot read it, so it has not returned {}; {REMEDY}",
+            self.old.label,
+            describe(missing)
+        );
+        Ok(())
+    }
+
+    /// Whether the original is known to lack the `unread` messages. Fails if it has one. An earlier inventory, which is
+    /// `cached`, suffices if it lacks them, since a removal is final.
+    async fn are_gone(&self, unread: &[Span], cached: &mut Option<Inventory>) -> anyhow::Result<bool> {
+        let held = |inventory: &Inventory| overlap(unread, &inventory.held);
+        if unread.is_empty() || cached.as_ref().is_some_and(|cached| held(cached).is_empty()) {
+            return Ok(true);
+        }
+        *cached = self.inventory().await?;
+        match cached.as_ref().map(held) {
+            Some(missing) if !missing.is_empty() => {
+                self.check_readable(&missing).await?;
+                let (label, missing) = (&self.old.label, describe(&missing));
+                Err(Temporary(format!("{label} has failed to read {missing}")).into())
+            }
+            missing => Ok(missing.is_some()),
+        }
+    }
+
+    /// Copies the new messages. Returns the subjects on which they may have replaced older ones, and how far it has read.
+    async fn append(&mut self) -> anyhow::Result<Option<(BTreeSet<String>, u64)>> {
         let (config, state) = (&self.original.config, &self.original.state);
         let replaces =
             (config.max_msgs_per_subject > 0 || config.allow_rollup_hdrs) && self.writer.state.messages > 0;
@@ -132,7 +171,7 @@ impl<'a> Transfer<'a> {
             }
             self.tally.add_copied(count, bytes);
         }
-        Ok(Some(subjects))
+        Ok(Some((subjects, reader.position)))
     }
 
     /// JSON cannot carry a subject that is not UTF-8.
@@ -150,62 +189,65 @@ impl<'a> Transfer<'a> {
 
     /// Removes from each of `subjects` what precedes the original's first message on it.
     async fn remove_superseded(&mut self, subjects: &BTreeSet<String>) -> anyhow::Result<()> {
-        let (old, name, copied) = (self.old, self.name(), self.writer.state.last_seq);
+        let (old, name) = (self.old, self.name());
         let steps = subjects.iter().map(async |subject| {
-            let first = next_message(old, name, 1, subject).await?;
-            let mut span = Span::new(0, first.map_or(copied, |first| first.seq - 1));
-            span.subject.clone_from(subject);
-            Ok(span)
+            Ok(next_message(old, name, 1, subject).await?.map(|first| {
+                let mut span = Span::new(0, first.seq - 1);
+                span.subject.clone_from(subject);
+                span
+            }))
         });
-        self.writer.remove(concurrently(REQUESTS_MAX, steps).await?).await
+        let spans = concurrently(REQUESTS_MAX, steps).await?.into_iter().flatten();
+        self.writer.remove(spans.collect()).await
     }
 
-    /// Removes what the original lists as deleted, and returns its state at that moment.
-    async fn remove_listed(&mut self) -> anyhow::Result<StreamState> {
-        let info = stream_info(self.old, self.name(), r#"{"deleted_details":true}"#).await?;
-        let mut state = info.ok_or(errors::STREAM_NOT_FOUND)?.0.state;
-        self.writer
-            .remove(spans_of(&std::mem::take(&mut state.deleted)))
-            .await?;
-        self.writer.remove_before(state.first_seq).await?;
-        Ok(state)
+    /// Removes what the original no longer has. Returns whether the copy has the rest, or `None` without inventories.
+    async fn compare_inventories(&mut self) -> anyhow::Result<Option<bool>> {
+        let (state, last) = (&self.writer.state, self.original.state.last_seq);
+        if state.last_seq < last {
+            return Ok(None);
+        }
+        let Some(original) = self.inventory().await? else {
+            return Ok(None);
+        };
+        let Some(copy) = Inventory::get(self.writer.new, self.name(), state).await? else {
+            return Ok(None);
+        };
+        let missing = difference(&original.held, &copy.held, last);
+        self.check_readable(&missing).await?;
+        let removed = difference(&copy.held, &original.held, last);
+        self.writer.remove(removed).await?;
+        Ok(Some(missing.is_empty()))
     }
 
     /// Reads the whole original again: removes what it lacks, and compares the rest.
-    async fn compare_all(&mut self) -> anyhow::Result<bool> {
+    async fn compare_all(&mut self, pass: Pass) -> anyhow::Result<bool> {
+        let state = &self.original.state;
         let mut reader = Reader::new(self.old, self.name(), 0, self.writer.state.last_seq);
-        let mut after = 0;
+        let (mut after, mut read, mut cached) = (0, 0, None);
         while let Some(batch) = reader.next().await? {
-            let (count, present) = (
-                batch.messages.len(),
-                batch.messages.iter().map(|message| message.seq),
-            );
-            self.writer.remove(gaps(present, after, batch.end)).await?;
+            let count = batch.messages.len();
+            let skipped = gaps(batch.messages.iter().map(|message| message.seq), after, batch.end);
+            // Without an inventory, the later message that the old side has returned must do as evidence.
+            self.are_gone(&skipped, &mut cached).await?;
+            self.writer.remove(skipped).await?;
             if !self.writer.has(batch.messages).await? {
                 return Ok(false);
             }
             self.tally.add_compared(count);
-            after = batch.end;
+            (after, read) = (batch.end, read + count as u64);
+        }
+        let rest = gaps([].into_iter(), after, state.last_seq);
+        let is_complete = self.are_gone(&rest, &mut cached).await?;
+        if let unread @ 1.. = self.messages_min().await?.saturating_sub(read) {
+            let (label, unread) = (&self.old.label, plural(unread, "message"));
+            bail!("{label} counts {unread} more than it can read; {REMEDY}");
+        }
+        // The count proves the end only while the original takes no new messages.
+        if is_complete || pass == Pass::Final {
+            self.writer.remove(rest).await?;
+            self.writer.set_range(state).await?;
         }
         Ok(true)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn pairs(spans: &[Span]) -> Vec<(u64, u64)> {
-        spans.iter().map(|span| (span.first, span.last)).collect()
-    }
-
-    #[test]
-    fn gaps_and_deleted_sequences_become_spans() {
-        assert_eq!(
-            pairs(&gaps([3, 4, 7].into_iter(), 0, 9)),
-            [(1, 2), (5, 6), (8, 9)]
-        );
-        assert_eq!(pairs(&gaps([5].into_iter(), 4, 5)), []);
-        assert_eq!(pairs(&spans_of(&[2, 3, 4, 9])), [(2, 4), (9, 9)]);
     }
 }

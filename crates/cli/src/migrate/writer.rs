@@ -40,7 +40,7 @@ fn runs<T>(entries: Vec<T>, room: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<
 
 #[derive(Debug)]
 pub(super) struct Writer<'a> {
-    new: &'a Side,
+    pub(super) new: &'a Side,
     call: String,
     /// The copy's state after the last request.
     pub(super) state: StreamState,

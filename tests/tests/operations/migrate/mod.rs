@@ -3,6 +3,7 @@
 mod content;
 mod cutover;
 mod live;
+mod unreadable;
 
 use std::path::PathBuf;
 use std::process::Stdio;

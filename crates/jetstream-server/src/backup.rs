@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod cluster_restore;
 mod legacy_backup;
 pub(crate) mod restore;
+mod staging;
 
 use std::pin::pin;
 use std::sync::Arc;

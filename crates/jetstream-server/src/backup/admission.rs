@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
+use crate::backup::staging::StagingKey;
 use crate::consumer_settings::check_restored;
 use crate::rights::Rights;
 use crate::time;
@@ -79,6 +80,7 @@ pub(crate) struct Restore {
     pub(crate) config: StreamConfig,
     rights: Rights,
     pub(crate) shared: Arc<AccountRestores>,
+    pub(super) staging_key: StagingKey,
     /// Size of its staging file, bytes.
     staged: AtomicU64,
 }
@@ -109,6 +111,7 @@ impl Restore {
             config,
             rights,
             shared,
+            staging_key: StagingKey::random(),
             staged: AtomicU64::new(0),
         })
     }

@@ -1,22 +1,26 @@
 //! Converts backups from nats-server before 2.15, which are compressed tar files of the stream's directory, to the
 //! archive format of 2.15. The restore code then needs to read only that format.
 
+mod files;
+
 use std::cell::Cell;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Component, Path};
 
-use natterjack_jetstream::archive::{CONSUMERS, Entry, Packer, STATE, s2};
+use natterjack_jetstream::archive::{CONSUMERS, Packer, STATE, s2};
 use natterjack_jetstream::consumer::archived;
-use natterjack_jetstream::filestore::{Keys, StreamMeta};
+use natterjack_jetstream::filestore::StreamMeta;
 use natterjack_jetstream::restore::no_room;
 use natterjack_jsapi::json::GoJson as _;
 use natterjack_jsapi::stream::{Storage, StreamState};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::{Disk as _, OsDisk};
 
+use self::files::Files;
 use super::admission::backup_bytes_max;
-use crate::migration::{NatsStoreError, messages, nats_store};
+use super::staging::{StagingFile, StagingKey};
+use crate::migration::NatsStoreError;
 use crate::time;
 
 const TAR_BLOCK_BYTES: usize = 512;
@@ -35,7 +39,9 @@ const METADATA_BYTES_MAX: u64 = 32 * 1024 * 1024;
 const COMPRESSED_MAGIC: &[u8] = b"cmp\x01";
 /// Length of the checksum that ends a block.
 const CHECKSUM_BYTES: usize = 8;
-/// Disk space that a file and its folder may take beyond the content.
+/// Limit for a file's name.
+const NAME_BYTES_MAX: usize = TAR_BLOCK_BYTES;
+/// Disk space that each file counts beyond its content, which bounds their number.
 const FILE_OVERHEAD_BYTES: u64 = 8 * 1024;
 
 /// Why a backup cannot be converted.
@@ -126,24 +132,23 @@ impl<R: Read> Read for LimitedReader<'_, R> {
     }
 }
 
-fn decompressed(path: &Path) -> io::Result<impl Read + use<>> {
-    Ok(s2::Reader::new(BufReader::new(File::open(path)?)))
+fn decompressed(path: &Path, key: &StagingKey) -> io::Result<impl Read + use<>> {
+    Ok(s2::Reader::new(BufReader::new(key.open(path)?)))
 }
 
-fn is_tar(path: &Path) -> bool {
+fn is_tar(path: &Path, key: &StagingKey) -> bool {
     let mut header = [0; TAR_BLOCK_BYTES];
-    let read = decompressed(path).and_then(|mut file| file.read_exact(&mut header));
+    let read = decompressed(path, key).and_then(|mut file| file.read_exact(&mut header));
     read.is_ok() && !header.starts_with(b"NATSARC") && header[MAGIC_OFFSET..].starts_with(MAGIC)
 }
 
 /// Replaces the backup in `path` with an archive if it is a tar file. Temporary files have `path` as their name prefix.
 /// The stream has `room` bytes of storage.
-pub(super) fn convert(path: &Path, room: u64) -> Result<(), ConvertError> {
-    if !is_tar(path) {
+pub(super) fn convert(path: &Path, key: &StagingKey, room: u64) -> Result<(), ConvertError> {
+    if !is_tar(path, key) {
         return Ok(());
     }
-    let scratch = path.with_extension("files");
-    let (files, archive) = (scratch.join("stream"), scratch.join("archive"));
+    let scratch = ["files", "archive"].map(|extension| path.with_extension(extension));
     // The extracted files, the archive and the restored stream each need about the same space.
     let free = path.parent().and_then(|store| OsDisk.free_bytes(store));
     let budget = Budget {
@@ -151,20 +156,22 @@ pub(super) fn convert(path: &Path, room: u64) -> Result<(), ConvertError> {
         disk: free.map_or(u64::MAX, |free| free / 2),
         metadata: METADATA_BYTES_MAX,
     };
-    let converted = decompressed(path)
-        .map_err(ExtractError::Io)
-        .and_then(|tar| extract(tar, &files, budget))
-        .map_err(ConvertError::Extract)
-        .and_then(|()| pack(&files, &archive))
-        .and_then(|()| Ok(fs::rename(&archive, path)?));
-    // The next start removes any leftovers.
-    let _ignored = fs::remove_dir_all(&scratch);
+    let convert = || -> Result<(), ConvertError> {
+        let mut files = Files::new(key.create(&scratch[0])?);
+        extract(decompressed(path, key)?, &mut files, budget)?;
+        pack(&mut files, key.create(&scratch[1])?)?;
+        Ok(fs::rename(&scratch[1], path)?)
+    };
+    let converted = convert();
+    for file in &scratch {
+        // The next start removes any leftovers.
+        let _ignored = fs::remove_file(file);
+    }
     converted
 }
 
-/// Extracts the regular files of `tar` into `folder`.
-fn extract(tar: impl Read, folder: &Path, mut budget: Budget) -> Result<(), ExtractError> {
-    fs::create_dir_all(folder.join("msgs"))?;
+/// Adds the regular files of `tar` to `files`.
+fn extract(tar: impl Read, files: &mut Files, mut budget: Budget) -> Result<(), ExtractError> {
     let allowance = Cell::new(HEADER_BYTES_MAX);
     let mut tar = tar::Archive::new(LimitedReader(tar, &allowance));
     for entry in tar.entries()? {
@@ -173,7 +180,8 @@ fn extract(tar: impl Read, folder: &Path, mut budget: Budget) -> Result<(), Extr
         // The deepest file is `obs/<consumer>/o.dat`.
         let mut parts = name.components().enumerate();
         let is_inside = parts.all(|(depth, part)| depth < 3 && matches!(part, Component::Normal(_)));
-        if !is_inside || !entry.header().entry_type().is_file() || size > FILE_BYTES_MAX {
+        let is_valid = is_inside && name.as_os_str().len() <= NAME_BYTES_MAX;
+        if !is_valid || !entry.header().entry_type().is_file() || size > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("unexpected content {name:?}")).into());
         }
         budget.take_file(size, !name.starts_with("msgs"))?;
@@ -183,56 +191,33 @@ fn extract(tar: impl Read, folder: &Path, mut budget: Budget) -> Result<(), Extr
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         budget.take_unpacked(&content)?;
-        let path = folder.join(name);
-        fs::create_dir_all(path.parent().unwrap_or(folder))?;
-        fs::write(path, content)?;
+        files.add(name, &content)?;
     }
     // Two empty blocks end a tar file. The reader stops at the first, but also stops silently if the file is truncated
     // between two entries, so check for the second.
     Ok(tar.into_inner().read_exact(&mut [0; TAR_BLOCK_BYTES])?)
 }
 
-/// Writes the stream in `files` as an archive. Fails on any damage, since a restore cannot report what it skipped.
-fn pack(files: &Path, archive: &Path) -> Result<(), ConvertError> {
-    let meta = fs::read(files.join("meta.inf")).map_err(|error| NatsStoreError::File {
-        name: "meta.inf",
-        error,
-    })?;
-    let stream = StreamMeta::read(&meta)
-        .map_err(NatsStoreError::InvalidMeta)?
-        .config
-        .name;
-    // Backups are never encrypted.
-    let (keys, now) = (Keys::new("", &[]), time::now());
-    let mut out = File::create(archive)?;
-    let mut packer = Packer::default();
-    let mut add = |entries: Vec<Entry>| {
-        for entry in entries {
-            packer.add(
-                &entry.name,
-                (entry.ts_ns, entry.seq),
-                &entry.headers,
-                &entry.payload,
-            );
-        }
+/// Writes the stream in `files` to `out` as an archive.
+fn pack(files: &mut Files, mut out: StagingFile) -> Result<(), ConvertError> {
+    let meta = StreamMeta::read(&files.read(Path::new(""), "meta.inf")?);
+    let stream = meta.map_err(NatsStoreError::InvalidMeta)?.config.name;
+    let (mut packer, now) = (Packer::default(), time::now());
+    let last_seq = files.messages(&stream, |message| {
+        let position = (message.ts_ns, message.seq);
+        packer.add(message.subject, position, message.headers, message.payload);
         out.write_all(&packer.take())
-    };
-    let read = messages::read(files, &stream, &keys, &mut add)?;
-    let (consumers, mut damaged) = nats_store::consumers(files, &stream, &keys);
-    if let Some(damage) = read.damage.first() {
-        return Err(ConvertError::DamagedMessages(damage.clone()));
-    }
-    if let Some((name, why)) = damaged.pop_first() {
-        return Err(ConvertError::DamagedConsumer { name, why });
-    }
+    })?;
     let state = StreamState {
-        last_seq: read.last_seq,
+        last_seq,
         ..StreamState::default()
     };
     let mut json = Vec::new();
     state.encode(&mut json);
     packer.add(STATE.as_bytes(), (now.wall_ns, 0), &[], &json);
-    for (meta, state) in consumers {
+    for name in files.consumer_names() {
+        let consumer = files.consumer(&stream, &name);
+        let (meta, state) = consumer.map_err(|why| ConvertError::DamagedConsumer { name, why })?;
         let name = format!("{CONSUMERS}{}", meta.name);
         packer.add(
             name.as_bytes(),
@@ -269,37 +254,38 @@ mod tests {
         builder.into_inner().unwrap()
     }
 
+    fn extracted(tar: &[u8], budget: Budget) -> Result<Files, ExtractError> {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = Files::new(StagingKey::random().create(&dir.path().join("files"))?);
+        extract(tar, &mut files, budget).map(|()| files)
+    }
+
     #[test]
     fn only_complete_regular_files_within_the_folder_and_the_budget_are_extracted() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("in");
         let good = tar("obs/c/o.dat", EntryType::Regular);
-        extract(&good[..], &folder, AMPLE).unwrap();
-        assert_eq!(fs::read(folder.join("obs/c/o.dat")).unwrap(), [7; 10]);
-        assert!(extract(&good[..], &folder, Budget { disk: 9, ..AMPLE }).is_err());
+        let mut files = extracted(&good, AMPLE).unwrap();
+        assert_eq!(files.read(Path::new("obs/c"), "o.dat").unwrap(), [7; 10]);
+        assert!(extracted(&good, Budget { disk: 9, ..AMPLE }).is_err());
         for cut in [100, TAR_BLOCK_BYTES + 5, 2 * TAR_BLOCK_BYTES] {
-            assert!(extract(&good[..cut], &folder, AMPLE).is_err(), "{cut}");
+            assert!(extracted(&good[..cut], AMPLE).is_err(), "{cut}");
         }
-        let outside = dir.path().join("out");
         for (name, kind) in [
             ("../out", EntryType::Regular),
-            (outside.to_str().unwrap(), EntryType::Regular),
+            ("/out", EntryType::Regular),
             ("link", EntryType::Symlink),
         ] {
-            let error = extract(&tar(name, kind)[..], &folder, AMPLE).unwrap_err();
+            let error = extracted(&tar(name, kind), AMPLE).map(drop).unwrap_err();
             assert!(error.to_string().contains("unexpected content"), "{error}");
         }
-        assert!(!outside.exists());
     }
 
     #[test]
     fn files_count_against_the_storage_limit_as_they_are_when_unpacked() {
-        let dir = tempfile::tempdir().unwrap();
         let extracted = |block: &[u8]| {
             let (mut header, mut builder) = (Header::new_ustar(), tar::Builder::new(Vec::new()));
             header.set_size(block.len() as u64);
             builder.append_data(&mut header, "msgs/1.blk", block).unwrap();
-            extract(&builder.into_inner().unwrap()[..], dir.path(), AMPLE)
+            extracted(&builder.into_inner().unwrap(), AMPLE).map(drop)
         };
         let compressed = |bytes: usize| {
             let mut writer = minlz::Writer::new([COMPRESSED_MAGIC, &[1]].concat());

@@ -1,7 +1,6 @@
 //! Restores a stream from an archive: receives the client's chunks into a staging file, and unpacks that file into the
 //! stream once it is complete. `natterjack-jetstream` defines the archive format.
 
-use std::fs::File;
 use std::future::Future;
 use std::io::{BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -22,6 +21,7 @@ use tokio::time::timeout;
 use crate::account::JsAccount;
 use crate::backup::admission::{Content, Restore, check_config};
 use crate::backup::legacy_backup;
+use crate::backup::staging::StagingFile;
 use crate::stream::Stream;
 use crate::stream::requests::ArchiveRequest;
 
@@ -108,7 +108,10 @@ impl ArchiveReceiver {
         let mut bytes = 0;
         let mut outbox = restore.account.outbox();
         let mut chunks = Chunks::default();
-        let mut file = File::create(&self.path).map_err(errors::stream_restore);
+        let mut file = restore
+            .staging_key
+            .create(&self.path)
+            .map_err(errors::stream_restore);
         loop {
             timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
             self.mailbox.take(&mut chunks);
@@ -122,8 +125,9 @@ impl ArchiveReceiver {
                 });
                 if chunk.is_empty() || (file.is_err() && !reply.is_empty()) {
                     outbox.dispatcher.flush();
-                    let sync =
-                        |file: File| run_blocking(true, || file.sync_data()).map_err(errors::stream_restore);
+                    let sync = |file: StagingFile| {
+                        run_blocking(true, || file.sync()).map_err(errors::stream_restore)
+                    };
                     let path = file.and_then(sync).map(|()| self.path.clone());
                     return Some(ReceivedArchive { path, bytes, reply });
                 }
@@ -156,7 +160,7 @@ pub(crate) fn remove_staging_files(folder: &Path) {
 
 /// Reads and admits the next batch of messages. It is empty at the end of the archive.
 fn read_batch(
-    unpacker: &mut Unpacker<BufReader<File>>,
+    unpacker: &mut Unpacker<BufReader<StagingFile>>,
     content: &mut Content,
 ) -> Result<Vec<Entry>, ApiError> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
@@ -211,10 +215,11 @@ pub(crate) async fn restore_archive(
     path: PathBuf,
     restore: &Arc<Restore>,
 ) -> Result<(), ApiError> {
-    let (room, storage) = (restore.room().await, restore.config.storage);
+    let (room, shared) = (restore.room().await, Arc::clone(restore));
     let opened = tokio::task::spawn_blocking(move || {
-        legacy_backup::convert(&path, room.free).map_err(|error| error.for_client(storage))?;
-        File::open(path).map_err(errors::stream_restore)
+        let (key, storage) = (&shared.staging_key, shared.config.storage);
+        legacy_backup::convert(&path, key, room.free).map_err(|error| error.for_client(storage))?;
+        key.open(&path).map_err(errors::stream_restore)
     });
     let file = opened.await.map_err(errors::stream_restore)??;
     let (mut unpacker, mut content) = (Unpacker::new(BufReader::new(file)), Content::new(restore, room));

@@ -1,7 +1,10 @@
 //! Receiving the chunks of a restore into the staging file.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use async_nats::{Client, HeaderMap};
-use natterjack_tests::{Outcome, Server, api, run};
+use natterjack_tests::{Outcome, Server, api, is_original, run};
 use serde_json::Value;
 
 /// Begins a restore, and returns the subject for its chunks.
@@ -40,6 +43,38 @@ fn a_staging_file_that_cannot_be_written_is_reported() -> Outcome {
             let answer: Value = serde_json::from_slice(&answer.payload)?;
             assert_eq!(answer["error"]["err_code"], 10062, "{answer}");
         }
+        Ok(())
+    })
+}
+
+/// The content of the staging files in `folder`.
+fn staged(folder: &Path) -> Outcome<Vec<u8>> {
+    let mut all = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("restore-") {
+            assert_eq!(entry.metadata()?.mode() & 0o777, 0o600);
+            all.extend(std::fs::read(entry.path())?);
+        }
+    }
+    Ok(all)
+}
+
+#[test]
+fn a_staging_file_is_encrypted_and_does_not_outlive_a_crash() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let mut server = Server::with_config("jetstream { key: a-key }").await?;
+        let (client, folder) = (server.client().await?, server.dir().join("store/jetstream"));
+        let text = "one pair of boots";
+        client.request(begin(&client).await?, text.into()).await?;
+        server.kill().await?;
+        let content = staged(&folder)?;
+        assert!(content.len() >= text.len() && !String::from_utf8_lossy(&content).contains("boots"));
+        server.restart().await?;
+        assert!(staged(&folder)?.is_empty());
         Ok(())
     })
 }

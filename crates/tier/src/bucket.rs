@@ -32,6 +32,57 @@ pub enum BucketError {
     Unavailable(String),
 }
 
+/// Beginnings of the texts about a stream's own objects, which name no location.
+const ABOUT_OBJECTS: [&str; 4] = ["the piece ", "no piece has ", "the stream ", "the tier \""];
+
+/// Phrases in the texts of a bucket's failures, and the kind of failure that each stands for.
+const KINDS: [(&str, &str); 17] = [
+    (
+        "missing or empty",
+        "the folder is missing or empty, as if its disk were not mounted",
+    ),
+    ("Permission denied", "the server has no permission for the folder"),
+    ("Not a directory", "the folder is a file"),
+    ("File exists", "the folder is a file"),
+    ("Read-only file system", "the folder is on a read-only disk"),
+    ("No space left", "the folder's disk is full"),
+    ("create the bucket", "the bucket does not exist"),
+    (
+        "accept the credentials",
+        "the bucket does not accept the credentials",
+    ),
+    (
+        "AWS credentials",
+        "the server cannot get credentials for the bucket",
+    ),
+    ("denies access", "the bucket denies access"),
+    (
+        "conditional writes",
+        "the bucket does not honour conditional writes",
+    ),
+    ("is not trusted", "the bucket's certificate is not trusted"),
+    (
+        "is not an S3 endpoint",
+        "the bucket's address is not an S3 endpoint",
+    ),
+    (" region", "the bucket is in another region"),
+    ("clock is wrong", "the server's clock is wrong"),
+    ("cannot reach", "the server cannot reach the bucket"),
+    ("does not answer", "the bucket does not answer in time"),
+];
+
+/// The kind of failure that `text` describes, without the bucket's name, endpoint or path. Errors of libraries can have
+/// those anywhere, so nothing of an unknown text is passed on.
+#[must_use]
+pub fn without_location(text: &str) -> String {
+    if ABOUT_OBJECTS.iter().any(|start| text.starts_with(start)) {
+        return text.to_owned();
+    }
+    let known = KINDS.iter().find(|(phrase, _)| text.contains(phrase));
+    let kind = known.map_or("the bucket fails the request", |(_, kind)| kind);
+    format!("{kind}; the server's log has the details")
+}
+
 /// The names directly in a folder, without the folder's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
@@ -61,4 +112,36 @@ pub trait Bucket: Send + Sync {
 
     /// Lists `folder`, which has no trailing slash. The empty name is the tier's root.
     fn list(&self, folder: &str) -> impl Future<Output = Result<Listing, BucketError>> + Send;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_get_the_kind_of_a_failure_and_no_location() {
+        for (text, kind) in [
+            (
+                "s3://vault/a at http://vault:9000 does not accept the credentials (403)",
+                "credentials",
+            ),
+            (
+                "cannot reach s3://vault: no address for vault.example",
+                "cannot reach",
+            ),
+            (
+                "the certificate of s3://b is not trusted; check ca_file: not valid for vault",
+                "not trusted",
+            ),
+            ("/mnt/vault: Permission denied (os error 13)", "no permission"),
+            (
+                "unexpected response from the bucket: <Bucket>vault</Bucket>",
+                "fails",
+            ),
+            ("the piece 1-2-3-4.piece is corrupt", "1-2-3-4.piece"),
+        ] {
+            let shown = without_location(text);
+            assert!(shown.contains(kind) && !shown.contains("vault"), "{shown}");
+        }
+    }
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, select};
 
-pub use bucket::{Bucket, BucketError, Condition, Listing, Version};
+pub use bucket::{Bucket, BucketError, Condition, Listing, Version, without_location};
 pub use deletion::Remains;
 pub use head::{Content, Found, Head, SavedConsumer, SourcePosition, StreamState, list};
 pub use host::{Applied, Host, Now, Pinned, Shared, Stream, Tier};
@@ -56,6 +56,19 @@ pub enum Error {
     Quota(u64),
     #[error("{0}")]
     Other(String),
+}
+
+impl Error {
+    /// The text for an account's users, who must not learn where the tier is.
+    #[must_use]
+    pub fn for_users(&self) -> String {
+        match self {
+            Self::Bucket(BucketError::Refused(text) | BucketError::Unavailable(text)) => {
+                without_location(text)
+            }
+            other => other.to_string(),
+        }
+    }
 }
 
 /// Delays before a failed step is tried again; the last one repeats.
@@ -95,7 +108,7 @@ async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
             Err(error) => {
                 if error != Error::Interrupted
                     && S::error(&mut host.shared().0.lock())
-                        .replace(error.to_string())
+                        .replace(error.for_users())
                         .is_none()
                 {
                     host.log_failure(Some(&error));

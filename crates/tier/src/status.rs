@@ -4,6 +4,7 @@ use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::extensions::tier::{FAILING, FENCED, OK, RESTORING, TIER, TierSettings, TierStatus};
 use natterjack_jsapi::{GoTime, Nanos};
 
+use crate::bucket::without_location;
 use crate::host::{Now, Shared, Stream};
 use crate::manifest::Phase;
 
@@ -26,7 +27,10 @@ impl Shared {
         );
         status.lost = progress.lost;
         let error = progress.saving_error.as_ref().or(progress.local_error.as_ref());
-        status.error = error.cloned().or(read_error).unwrap_or_default();
+        status.error = error
+            .cloned()
+            .or_else(|| read_error.as_deref().map(without_location))
+            .unwrap_or_default();
         status.state = if status.error.is_empty() { OK } else { FAILING }.to_owned();
         let config = stream.config();
         let is_restore = is_incoming(config) && config.metadata.contains_key(RESTORING);

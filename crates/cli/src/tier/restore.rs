@@ -110,9 +110,7 @@ async fn wait(
                 return restored(session, streams)
                     .await
                     .map(|saved| vec![saved])
-                    .ok_or_else(|| {
-                        error.context("an earlier attempt of this command may have restored the stream")
-                    });
+                    .ok_or(error);
             }
             Ok(Err(error)) if error.is::<NoJetStream>() || is_api_error(&error, NO_META_LEADER) => {
                 retries += 1;
@@ -138,11 +136,14 @@ async fn wait(
     }
 }
 
-/// Among saved streams of one name, finds the one that the account's stream was restored from.
-async fn restored(session: &Session, namesakes: &[SavedStream]) -> Option<SavedStream> {
-    let status = super::status(session, &namesakes.first()?.stream).await?;
-    let saved = namesakes.iter().find(|saved| saved.id == status.id);
-    saved.filter(|_| status.state != FENCED).cloned()
+/// The `selected` stream, if the account's stream is complete from it. Among several, the server restores none: the
+/// stream is then one that an application has created.
+async fn restored(session: &Session, selected: &[SavedStream]) -> Option<SavedStream> {
+    let [saved] = selected else { return None };
+    let status = super::status(session, &saved.stream).await?;
+    let is_complete =
+        status.id == saved.id && status.state != FENCED && status.saved_time.0 >= saved.saved_time.0;
+    is_complete.then(|| saved.clone())
 }
 
 /// Advances `progress`, and reports why a stream is stuck.

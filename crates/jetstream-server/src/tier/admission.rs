@@ -11,7 +11,7 @@ use natterjack_jetstream::stream::config::tier::own_settings;
 use natterjack_jsapi::extensions::tier::TIER;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_tier::BucketError;
+use natterjack_tier::{BucketError, without_location};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -82,6 +82,8 @@ pub(crate) async fn check_bucket(
     match timeout(PROBE_TIMEOUT, probe).await {
         Ok(Ok(Ok(()))) => {}
         Ok(Ok(Err(BucketError::Refused(why)))) => {
+            tracing::warn!("Tier {name:?} can not be used: {why}");
+            let why = without_location(&why);
             return Err(invalid(format_args!("tier {name:?} can not be used: {why}")));
         }
         _ if started_at.elapsed() < PROBE_TIMEOUT / 20 => {}

@@ -92,7 +92,8 @@ impl TierHost {
             let written = deletion::record(&*self.jetstream()?, &self.stream, manifest.as_deref()).await;
             written.map_err(|error| {
                 Error::Other(format!(
-                    "cannot record the stream's folder in the bucket: {error}"
+                    "cannot record the stream's folder in the bucket: {}",
+                    error.kind()
                 ))
             })?;
             *recorded = current;

@@ -66,11 +66,14 @@ pub(super) fn unavailable(why: String) -> ApiError {
     }
 }
 
-fn api_error(tier: &Tier, error: Error) -> ApiError {
-    match error {
-        Error::Bucket(why) => unavailable(format!("tier {:?} is unavailable: {why}", tier.name())),
-        other => errors::stream_restore(other),
-    }
+/// Only the log and the system account, whose `requester` is `None`, learn where the tier is.
+fn api_error(tier: &Tier, requester: Option<&str>, error: &Error) -> ApiError {
+    let (Error::Bucket(_), name) = (error, tier.name()) else {
+        return errors::stream_restore(error);
+    };
+    tracing::warn!("Tier {name:?} is unavailable: {error}");
+    let why = requester.map_or_else(|| error.to_string(), |_| error.for_users());
+    unavailable(format!("tier {name:?} is unavailable: {why}"))
 }
 
 /// The tier `name`, for a request of `account`, or else of the system account.
@@ -122,10 +125,21 @@ impl Saved {
         Self { listed, found }
     }
 
-    pub(super) async fn content(&self, jetstream: &JetStream, tier: &Tier) -> Result<Content, ApiError> {
+    /// Whether the head names a writer with none of these `tokens`.
+    pub(super) fn has_other_writer(&self, tokens: &[u64]) -> bool {
+        let head = self.found.head.as_ref();
+        head.is_ok_and(|head| !tokens.contains(&head.writer.token))
+    }
+
+    pub(super) async fn content(
+        &self,
+        jetstream: &JetStream,
+        tier: &Tier,
+        requester: Option<&str>,
+    ) -> Result<Content, ApiError> {
         let _turn = jetstream.tier_requests.turn(tier).await;
         let content = self.found.content(tier, &tier.keys()).await;
-        content.map_err(|error| api_error(tier, error))
+        content.map_err(|error| api_error(tier, requester, &error))
     }
 }
 
@@ -133,12 +147,13 @@ impl Saved {
 pub(super) async fn find(
     jetstream: &JetStream,
     tier: &Tier,
+    requester: Option<&str>,
     account: Option<&str>,
     name: Option<&str>,
 ) -> Result<Vec<Saved>, ApiError> {
     let _turn = jetstream.tier_requests.turn(tier).await;
-    let found = natterjack_tier::list(tier, account, name).await;
-    let found = found.map_err(|error| api_error(tier, error))?;
+    let found = natterjack_tier::list(tier, requester.or(account), name).await;
+    let found = found.map_err(|error| api_error(tier, requester, &error))?;
     let mut all: Vec<Saved> = found.into_iter().map(Saved::new).collect();
     let size = |saved: &Saved| saved.listed.account.len() + saved.listed.stream.len() + ENTRY_BYTES;
     if all.iter().map(size).sum::<usize>() > RESPONSE_BYTES_MAX {
@@ -156,7 +171,7 @@ pub(crate) async fn list(
     tier: &str,
 ) -> Result<Vec<SavedStream>, ApiError> {
     let tier = tier_for(jetstream, account, tier)?;
-    let all = find(jetstream, &tier, account, None).await?;
+    let all = find(jetstream, &tier, account, None, None).await?;
     if let Some(Saved { found, .. }) = all.iter().find(|saved| saved.found.head.is_err()) {
         tracing::warn!("Tier {:?}, {}: {}", tier.name(), found.folder, Error::CorruptHead);
     }

@@ -4,6 +4,7 @@
 //! and fills it. Once the leader reports the activity `opening`, an update removes both keys. The stream itself holds the
 //! whole progress, so a repeated request, or the task [`run_opener`], continues after any interruption.
 
+mod conflict;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,8 @@ const OPENER_INTERVAL: Duration = Duration::from_secs(3);
 const COPIES_TIMEOUT: Duration = Duration::from_secs(25);
 /// Causes, or ids, that an error lists.
 const FAILURES_LISTED: usize = 16;
+/// Streams with further causes that it names.
+const NAMES_LISTED: usize = 256;
 
 /// Restores the streams that `request` selects. `requester` is its account, or `None` for the system account.
 pub(crate) async fn run(
@@ -55,7 +58,7 @@ pub(crate) async fn run(
         ));
     }
     check_members(jetstream)?;
-    let mut all = find(jetstream, &tier, requester.or(account), name).await?;
+    let mut all = find(jetstream, &tier, requester, account, name).await?;
     all.retain(|saved| id.is_none_or(|id| saved.listed.id == id));
     let is_named = name.is_some() || id.is_some();
     if is_named && all.is_empty() {
@@ -69,6 +72,7 @@ pub(crate) async fn run(
     let restore = Restore {
         jetstream,
         tier: &tier,
+        requester,
         is_named,
     };
     let is_namesake =
@@ -86,7 +90,14 @@ pub(crate) async fn run(
     for (_, listed, result) in results {
         match result {
             Ok(done) => restored.push(done),
-            Err(error) => failures.push((listed, error)),
+            Err(error) => {
+                let SavedStream { account, stream, .. } = listed;
+                tracing::warn!(
+                    "Stream '{account} > {stream}' is not restored from tier {:?}: {error}",
+                    tier.name()
+                );
+                failures.push((listed, error));
+            }
         }
     }
     restore.await_copies(&restored).await;
@@ -115,7 +126,9 @@ fn summary(restored: usize, failures: &[(&SavedStream, ApiError)]) -> ApiError {
     };
     let mut causes: Vec<String> = by_cause.iter().take(FAILURES_LISTED).map(describe).collect();
     if let more @ 1.. = by_cause.len() - causes.len() {
-        causes.push(format!("and {more} more causes"));
+        let rest = by_cause.values().skip(FAILURES_LISTED).take(NAMES_LISTED);
+        let names = Vec::from_iter(rest.map(|(first, _)| format!("'{} > {}'", first.account, first.stream)));
+        causes.push(format!("and {more} more causes, for {}", names.join(", ")));
     }
     let text = format!(
         "{restored} of {} streams are restored; {}",
@@ -134,6 +147,7 @@ fn summary(restored: usize, failures: &[(&SavedStream, ApiError)]) -> ApiError {
 struct Restore<'a> {
     jetstream: &'a JetStream,
     tier: &'a Tier,
+    requester: Option<&'a str>,
     /// Whether the request names a stream, which then must not exist.
     is_named: bool,
 }
@@ -163,28 +177,34 @@ impl Restore<'_> {
             ..
         } = &namesakes[0].listed;
         let account = self.account(account).await?;
-        let (saved, existing) = if let Some(existing) = Existing::find(&account, name) {
-            (self.origin_of(&existing, namesakes).await?, existing)
-        } else if let [saved] = namesakes {
-            match self.create(&account, saved).await {
+        let existing = match (Existing::find(&account, name), namesakes) {
+            (Some(existing), _) => existing,
+            (None, [saved]) => match self.create(&account, saved).await {
                 // Another request may have been first.
                 Err(error) if error == errors::STREAM_NAME_EXIST => {
-                    let existing = Existing::find(&account, name).ok_or(error)?;
-                    (self.origin_of(&existing, namesakes).await?, existing)
+                    Existing::find(&account, name).ok_or(error)?
                 }
-                created => (saved, created?),
+                created => {
+                    return await_open(&account, &created?)
+                        .await
+                        .map(|()| saved.listed.clone());
+                }
+            },
+            (None, _) => {
+                return Err(errors::stream_restore(format_args!(
+                    "the tier has several streams named {name:?}; choose an id: {}",
+                    list_ids(namesakes)
+                )));
             }
-        } else {
-            let text = format_args!(
-                "the tier has several streams named {name:?}; choose an id: {}",
-                list_ids(namesakes)
-            );
-            return Err(errors::stream_restore(text));
         };
-        if existing.marker().is_some() {
-            await_open(&account, &existing).await?;
+        let is_origin =
+            |saved: &&Saved| existing.marker() == Some(&marker(self.tier.name(), &saved.listed.id));
+        match namesakes.iter().find(is_origin) {
+            Some(saved) => await_open(&account, &existing)
+                .await
+                .map(|()| saved.listed.clone()),
+            None => self.complete_before(&account, &existing, namesakes).await,
         }
-        Ok(saved.listed.clone())
     }
 
     /// Waits until the account's mirrors and sources have reached the `restored` streams. An origin learns only then how far
@@ -206,36 +226,48 @@ impl Restore<'_> {
         }
     }
 
-    /// The saved stream that `existing` is being, or was, restored from.
+    /// The saved stream that `existing` is complete from.
     ///
     /// # Errors
-    /// 10058 if there is none, and 10062 if the stream has several folders.
-    async fn origin_of<'s>(self, existing: &Existing, namesakes: &'s [Saved]) -> Result<&'s Saved, ApiError> {
-        let (mut error, mut own) = (errors::STREAM_NAME_EXIST, Vec::new());
+    /// 10058 if there is none, or if the request names the stream.
+    async fn complete_before(
+        self,
+        account: &JsAccount,
+        existing: &Existing,
+        namesakes: &[Saved],
+    ) -> Result<SavedStream, ApiError> {
+        let (tier, progress) = (self.tier.name(), existing.progress(account).await);
+        let progress = progress.ok_or_else(|| unavailable("the stream exists, and has no leader".into()))?;
+        let mut related = Vec::new();
         for saved in namesakes {
-            match existing.marker() {
-                Some(found) if found == marker(self.tier.name(), &saved.listed.id) => return Ok(saved),
-                None if !self.is_named => match saved.content(self.jetstream, self.tier).await {
-                    Ok(content) if content.state.created_ns == existing.created.0 => own.push(saved),
-                    Ok(_) => {}
-                    Err(unreadable) => error = unreadable,
-                },
-                _ => {}
+            match saved.content(self.jetstream, self.tier, self.requester).await {
+                Ok(content) if content.state.created_ns == existing.created.0 => related.push(saved),
+                Err(error)
+                    if namesakes.len() == 1 || error.err_code == errors::CLUSTER_NOT_AVAIL.err_code =>
+                {
+                    return Err(error);
+                }
+                Ok(_) | Err(_) => {}
             }
         }
-        match own[..] {
-            [] => Err(error),
-            [saved] => Ok(saved),
-            // A stream that has lost its only replica begins a new folder, and lacks the messages of the old one.
-            _ => Err(errors::stream_restore(format_args!(
-                "the stream exists, and may lack messages of one of its folders; to restore that, delete the stream and choose an id: {}",
-                list_ids(own)
-            ))),
+        if self.is_named || existing.marker().is_some() {
+            return Err(conflict::in_the_way(tier, &progress, namesakes));
         }
+        let mut listed = conflict::complete_from(tier, &progress, namesakes, &related)?
+            .listed
+            .clone();
+        // The owner of a read-only tier may have saved more since.
+        if let Some(own) = progress.folder.filter(|own| own.is_read_only) {
+            (listed.saved_seq, listed.saved_time) = (own.saved_seq, GoTime(own.saved_ns));
+        }
+        Ok(listed)
     }
 
     async fn create(self, account: &Arc<JsAccount>, saved: &Saved) -> Result<Existing, ApiError> {
-        let state = saved.content(self.jetstream, self.tier).await?.state;
+        let state = saved
+            .content(self.jetstream, self.tier, self.requester)
+            .await?
+            .state;
         let config = json::from_slice::<StreamConfig>(&state.config).ok();
         let config = config.filter(|config| config.name == saved.listed.stream);
         let mut config =

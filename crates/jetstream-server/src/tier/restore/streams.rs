@@ -20,6 +20,7 @@ use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
 use crate::stream::requests::Query;
+use crate::tier::listing::Saved;
 use crate::tier::peers::ask_each;
 use crate::{JetStream, JsAccount};
 
@@ -29,16 +30,52 @@ pub(crate) struct Progress {
     pub(super) state: String,
     pub(super) activity: String,
     pub(super) error: String,
+    #[serde(default)]
+    pub(super) folder: Option<Folder>,
+    /// False from an earlier version, which omits `folder`.
+    #[serde(default)]
+    pub(super) tells_folder: bool,
+}
+
+/// A stream's folder in its tier.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Folder {
+    tier: String,
+    pub(super) id: String,
+    /// The tokens of the stream's writers.
+    pub(super) writers: Vec<u64>,
+    pub(super) is_restored: bool,
+    pub(super) is_read_only: bool,
+    pub(super) saved_seq: u64,
+    pub(super) saved_ns: i64,
+}
+
+impl Folder {
+    pub(super) fn is(&self, tier: &str, saved: &Saved) -> bool {
+        self.tier == tier && self.id == saved.listed.id
+    }
 }
 
 async fn progress_of(jetstream: &JetStream, stream: &Stream) -> Option<Progress> {
     let mut status = stream.tier_status(false).await?;
     // A stream from a read-only tier is fenced from the start, and is filled nevertheless.
     let tier = jetstream.tiers.get(&status.tier);
-    if status.state == FENCED && status.lost == 0 && tier.is_some_and(|tier| tier.options().read_only) {
+    let is_read_only = tier.is_some_and(|tier| tier.options().read_only);
+    if status.state == FENCED && status.lost == 0 && is_read_only {
         OK.clone_into(&mut status.state);
     }
+    let folder = stream.manifest().map(|manifest| Folder {
+        tier: manifest.tier.clone(),
+        id: manifest.id().to_owned(),
+        writers: manifest.writers.iter().map(|writer| writer.token).collect(),
+        is_restored: manifest.restored_seq.is_some(),
+        is_read_only,
+        saved_seq: manifest.saved.seq,
+        saved_ns: manifest.saved.time_ns,
+    });
     Some(Progress {
+        folder,
+        tells_folder: true,
         state: status.state,
         activity: status.activity,
         error: status.error,

@@ -1,5 +1,6 @@
 //! The API of tiered storage, with a folder as the bucket: refused settings, listing, restoring and deleting.
 
+mod conflicts;
 mod deletion;
 mod restore;
 mod settings;

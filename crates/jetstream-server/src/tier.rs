@@ -7,6 +7,7 @@ pub(crate) mod host;
 pub(crate) mod listing;
 pub(crate) mod peers;
 pub(crate) mod restore;
+pub(crate) mod watchers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +16,10 @@ use std::time::Duration;
 
 use natterjack_bucket::{ColdReader, Tier};
 use natterjack_jsapi::extensions::tier::{StreamPolicy, TierStatus};
+use natterjack_store::MsgStore;
 use natterjack_tier::{Manifest, Shared};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::JetStream;
@@ -110,6 +112,7 @@ pub(crate) struct TierLink {
     pub(crate) reader: Mutex<Option<Arc<ColdReader>>>,
     /// Bytes of the stream's messages that are not on this disk.
     pub(crate) offloaded_bytes: AtomicU64,
+    watchers: watchers::Watchers,
 }
 
 impl TierLink {
@@ -126,6 +129,18 @@ impl Stream {
 
     pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
         self.tier.get()?.manifest.lock().clone()
+    }
+
+    /// Runs `work` in the stream's task, unless the replica is stopped or installs a snapshot.
+    async fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut dyn MsgStore) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        self.send(TierRequest::Step(Box::new(move |stream, _| {
+            drop(sender.send(work(stream.store())))
+        })));
+        result.await.ok()
     }
 
     /// Whether the stream is leaving its tier, and this replica has all messages.

@@ -3,6 +3,7 @@
 mod leaving;
 mod losses;
 mod reads;
+mod watchers;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

@@ -197,3 +197,36 @@ async fn a_partly_restored_stream_denies_nothing() -> Outcome {
         .await?;
     stream.expect(1..=20).await
 }
+
+/// Whether a file below `folder` has `text`.
+fn has_text(folder: &std::path::Path, text: &str) -> Outcome<bool> {
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        // A file may be deleted meanwhile.
+        let is_in_file = || String::from_utf8_lossy(&std::fs::read(&path).unwrap_or_default()).contains(text);
+        if is_in_file() || (path.is_dir() && has_text(&path, text)?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[tokio::test]
+async fn an_encrypted_store_caches_no_plain_piece() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    stream.publish(1..=20).await?;
+    stream.until_offloaded(20).await?;
+    assert!(bucket.shows(1)?);
+
+    // A read-only tier never rewrites the pieces with its key.
+    let config = bucket.config("read_only: true, key: secret");
+    let encrypted = Server::with_config(&config.replacen('{', "{ key: other,", 1)).await?;
+    let copy = Stream::of(&encrypted).await?;
+    copy.api("TIER.RESTORE", json!({ "tier": "cold" })).await?;
+    copy.expect(1..=20).await?;
+    assert!(!has_text(encrypted.dir(), "message 1.")?);
+    Ok(())
+}

@@ -30,6 +30,8 @@ pub(crate) enum TierRequest {
     /// Proposes an entry, and replies whether it was applied.
     Commit(Box<Entry>, Reply<bool>),
     Status(Reply<TierStatus>),
+    /// Answers a request that has waited for the bucket.
+    Respond(Box<dyn FnOnce(&mut StreamContext) + Send>),
 }
 
 impl TierRequest {
@@ -38,6 +40,7 @@ impl TierRequest {
         let is_suspended = matches!(&cx.log, Log::Member(replication) if replication.driver.is_suspended());
         match self {
             Self::Status(reply) => reply.send(status(cx)),
+            Self::Respond(respond) => respond(cx),
             _ if cx.is_disabled || is_suspended => {}
             Self::Step(step) => {
                 step(&mut cx.group, host::now());
@@ -158,6 +161,7 @@ struct Running {
     /// The tier of the link's reader.
     tier: Option<Arc<Tier>>,
     location: Option<Location>,
+    is_read_failing: bool,
 }
 
 impl Drop for Running {
@@ -217,6 +221,7 @@ impl Tiering {
             manifest: None,
             tier: None,
             location: None,
+            is_read_failing: false,
         }));
     }
 
@@ -242,16 +247,20 @@ impl Tiering {
     }
 
     /// Wakes the tier task after a failed fetch, so that a leader examines the piece.
-    pub(crate) fn on_fetched(&self) {
-        let has_problem = |running: &&Running| {
-            running
-                .link
-                .reader()
-                .is_some_and(|reader| reader.problem().is_some())
-        };
-        if let Some(running) = self.0.as_deref().filter(has_problem) {
-            running.link.changes.send_replace(());
+    pub(crate) fn on_fetched(&mut self) {
+        let Some(running) = &mut self.0 else { return };
+        let problem = running.link.reader().and_then(|reader| reader.problem());
+        let was_failing = std::mem::replace(&mut running.is_read_failing, problem.is_some());
+        let Some(problem) = problem else { return };
+        // The stream's status does not say where the tier is.
+        if let Some(manifest) = running.manifest.as_ref().filter(|_| !was_failing) {
+            tracing::warn!(
+                "Tier {:?} fails to read from {}: {problem}",
+                manifest.tier,
+                manifest.folder
+            );
         }
+        running.link.changes.send_replace(());
     }
 
     /// Ends the tier task, and removes the stream's cached data if it is gone from this server.

@@ -73,7 +73,7 @@ impl Files {
         })
     }
 
-    fn block(&mut self, stream: &str, (number, extent): (u32, Extent)) -> Result<Block, ConvertError> {
+    fn block(&mut self, stream: &str, number: u32, extent: Extent) -> Result<Block, ConvertError> {
         Block::open(stream, number, self.read_at(extent)?)
             .map_err(|why| ConvertError::DamagedMessages(format!("{number}.blk cannot be read: {why}")))
     }
@@ -88,11 +88,13 @@ impl Files {
         let index = self.read_optional(Path::new(INDEX))?;
         let mut layout = Layout::new(index.and_then(|file| Index::read(stream, &file, None)));
         let is_complete = match blocks.last() {
-            Some(last) => layout.is_complete(Some((last.0, &self.block(stream, *last)?))),
+            Some(&(number, extent)) => {
+                layout.is_complete(Some((number, &self.block(stream, number, extent)?)))
+            }
             None => layout.is_complete(None),
         };
-        for block in blocks.iter().filter(|_| !is_complete) {
-            layout.scan_block(&self.block(stream, *block)?);
+        for &(number, extent) in blocks.iter().filter(|_| !is_complete) {
+            layout.scan_block(&self.block(stream, number, extent)?);
         }
         let mut found = |found: Found<'_>| {
             let seq = match found {
@@ -104,8 +106,8 @@ impl Files {
             Err(ConvertError::DamagedMessages(format!("message {seq} is damaged")))
         };
         let mut walk = Walk::new(layout);
-        for block in blocks {
-            walk.block(Some(&self.block(stream, block)?), &mut found)?;
+        for (number, extent) in blocks {
+            walk.block(Some(&self.block(stream, number, extent)?), &mut found)?;
         }
         Ok(walk.end(&mut found)?.last_seq())
     }

@@ -104,8 +104,9 @@ const PREFIXES: [Prefix; 10] = [
         treatment: Treatment::Reserved,
     },
     // The responder would acknowledge a delivery, or answer another account's request, on the publisher's behalf.
+    // The last prefix marks an MQTT message that waits for its stream, which is routed differently.
     Prefix {
-        prefixes: &[b"$JS.ACK.", b"_R_."],
+        prefixes: &[b"$JS.ACK.", b"_R_.", b"$MQTT.JSA.stream."],
         parties: CLIENTS,
         actions: &[Action::Reply],
         treatment: Treatment::Reserved,

@@ -85,7 +85,14 @@ mod tests {
             for subject in ["_GR_.a.b", "$GR.a", "$NRG.x"] {
                 assert_eq!(verdict(Operation::Publish, subject, None), Verdict::Reserved);
             }
-            for reply in ["$JS.ACK.S.C.1", "$JS.API.INFO", "_R_.x", "_GR_.x", "$GR.x"] {
+            for reply in [
+                "$JS.ACK.S.C.1",
+                "$JS.API.INFO",
+                "_R_.x",
+                "_GR_.x",
+                "$GR.x",
+                "$MQTT.JSA.stream.x",
+            ] {
                 assert_eq!(verdict(Operation::Reply, reply, None), Verdict::Reserved);
             }
             assert_eq!(

@@ -138,8 +138,8 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
         );
     }
     if !at.is_test && is_shipped(path) && !is_build_script {
-        if let Some(word) = found(CREATES_FILE).filter(|_| !at.before.starts_with("// public: ")) {
-            let cure = "use `natterjack_files::private`, or a line `// public: <why>` above";
+        if let Some(word) = found(CREATES_FILE).filter(|_| !at.before.starts_with("// Public: ")) {
+            let cure = "use `natterjack_files::private`, or a line `// Public: <why>` above";
             add("private-file", format!("`{word}`: {cure}"));
         }
         if found(&["fs::read_to_string("]).is_some() && !SYSTEM_FILES.contains(&path) {

@@ -48,7 +48,7 @@ fn length_counts_no_tests() {
 #[test]
 fn shipped_code_handles_files_through_one_crate() {
     assert_eq!(code("std::fs::write(path, secret)?;\n"), [("private-file", 2)]);
-    assert_eq!(code("// public: a pid.\nstd::fs::write(path, pid)?;\n"), []);
+    assert_eq!(code("// Public: a pid.\nstd::fs::write(path, pid)?;\n"), []);
     assert_eq!(code("private::write(path, secret)?;\n"), []);
     assert_eq!(code("fs::read_to_string(path)?;\n"), [("user-file", 2)]);
     assert_eq!(rules("xtask/src/a.rs", "//! T.\nFile::create(path)?;\n"), []);

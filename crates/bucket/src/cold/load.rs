@@ -171,13 +171,19 @@ impl Stream {
         }
     }
 
+    /// Whether the disk cache may have ranges of `piece`. An erased message must not return to the disk, and neither may
+    /// plain text once the tier has a key, since the store may then be encrypted.
+    fn may_store(&self, piece: &Piece) -> bool {
+        piece.erased_at == 0 && (piece.is_encrypted || self.tier.options().key.is_none())
+    }
+
     /// Limits a window to its reader's share of the caches. Also returns its share of memory.
     fn limit(&self, window: Window, piece: &Piece) -> (Window, u64) {
         if window.bytes <= WINDOW_BYTES_FREE {
             return (window, u64::MAX);
         }
         let shares = self.tier.cache.count_readers(window.reader) * WINDOWS_PER_READER;
-        let disk = if piece.erased_at == 0 {
+        let disk = if self.may_store(piece) {
             self.tier.disk.reliable_capacity()
         } else {
             0
@@ -312,11 +318,10 @@ impl Stream {
         let object = self.manifest()?.object(&piece);
         let raw = self.fetch(&piece, &object, range.clone()).await?;
         let ((disk, open, blocks), segment) = (inputs(), Segment::new(self, load.seqs(), range));
+        let may_store = self.may_store(&piece);
         let decode = move || {
             let blocks = open.decode(blocks, &raw);
-            // An erased message must not return to the disk.
-            let is_stored =
-                piece.erased_at == 0 && blocks.iter().all(Option::is_some) && disk.store(&segment, &raw);
+            let is_stored = may_store && blocks.iter().all(Option::is_some) && disk.store(&segment, &raw);
             Loaded {
                 blocks,
                 stored: is_stored.then_some(segment),

@@ -232,7 +232,7 @@ pub(super) fn state(status: &ConsumerStatus) -> Sheet {
             "Redriven, Not Yet Processed",
             letters.redriven,
         );
-        sheet.text("Last Error", &human::printable(&letters.last_error));
+        sheet.text("Last Error", &letters.last_error);
         sheet.text(
             "Next Attempt",
             &letters.next_attempt.map(human::time).unwrap_or_default(),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::connect::without_password;
-use crate::context::{Context, Store};
+use crate::context::Context;
 use crate::session::{Session, is_api_error, parse_response, sleep};
 use crate::view::output::log;
 
@@ -49,17 +49,7 @@ pub(super) struct Side {
 impl Side {
     /// Connects to `address`: a saved context, or else URLs, to which the connection flags apply.
     pub(super) async fn open(session: &Session, role: &str, address: &str) -> anyhow::Result<Self> {
-        let is_saved =
-            |store: &Store| address.ends_with(".json") || store.names().iter().any(|name| name == address);
-        let context = match Store::open().ok().filter(is_saved) {
-            Some(store) => store.load(address)?,
-            None => {
-                let mut context = Context::default();
-                context.apply(&session.args);
-                address.clone_into(&mut context.url);
-                context
-            }
-        };
+        let context = Context::of_side(&session.args, address).with_context(|| format!("the {role} side"))?;
         Ok(Self {
             label: format!("the {role} side ({})", without_password(address)),
             client: session

@@ -19,7 +19,7 @@ use crate::messaging::payload;
 use crate::messaging::received::Received;
 use crate::session::{Session, take_server_error};
 use crate::view::Styled;
-use crate::view::output::{escape_json, log};
+use crate::view::output::log;
 use crate::view::{human, outln};
 
 /// Capacity of the channel from the subscriptions to the printer.
@@ -309,7 +309,7 @@ impl Printer<'_> {
             return Ok(self
                 .session
                 .out
-                .styled(Styled::new(escape_json(&json.to_string())).control("\0"))?);
+                .styled(Styled::new(natterjack_text::printable_json(&json.to_string())).control("\0"))?);
         }
         files::create_dir_all(directory)?;
         let file = Path::new(directory).join(format!("{name}.json"));

@@ -14,7 +14,7 @@ use crate::consumer::settings::is_nats_server;
 use crate::preview;
 use crate::session::{Session, from_value};
 use crate::stream::select_stream;
-use crate::view::{Cell, Sheet, Table, human, outln};
+use crate::view::{Cell, Sheet, Table, outln};
 
 /// Maximum wait for a status that a command can do without. A nats-server in another domain never answers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ pub(crate) fn rows(sheet: &mut Sheet, status: &TierStatus) {
     sheet.row("Tier", &status.tier);
     sheet.text("ID", &status.id);
     sheet.row("State", &status.state);
-    sheet.text("Error", &human::printable(&status.error));
+    sheet.text("Error", &status.error);
     sheet.text("Activity", &status.activity);
     sheet.row_if(status.lost > 0, "Lost Messages", status.lost);
     sheet.row("Saved Sequence", status.saved_seq);

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::session::{NO_META_LEADER, NoJetStream, Session, from_value, is_api_error, parse_response};
-use crate::view::human;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 
@@ -117,7 +116,7 @@ async fn wait(
                 if retries == RETRIES_MAX {
                     return Err(error.context("the restore is not complete; the same command continues it"));
                 } else if retries == 1 {
-                    log(human::printable(&format!("Retrying: {error:#}")));
+                    log(format_args!("Retrying: {error:#}"));
                 }
                 sleep(RETRY_DELAY).await;
             }
@@ -169,10 +168,7 @@ async fn watch(session: &Session, streams: &[SavedStream], progress: &Progress) 
                     continue;
                 }
                 if status.error != error && !status.error.is_empty() {
-                    log(human::printable(&format!(
-                        "Stream {} waits: {}",
-                        saved.stream, status.error
-                    )));
+                    log(format_args!("Stream {} waits: {}", saved.stream, status.error));
                 }
                 error = status.error;
             }

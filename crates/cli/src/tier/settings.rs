@@ -2,6 +2,7 @@
 
 use anyhow::{anyhow, bail};
 use natterjack_jsapi::extensions::OFF;
+use natterjack_jsapi::extensions::metadata::first_in_newer_notation;
 use natterjack_jsapi::extensions::tier::{KEYS, LOCAL_AGE, LOCAL_BYTES, TIER, TierSettings};
 use serde_json::Value;
 
@@ -17,24 +18,23 @@ const SETTINGS: [(&str, &str); 3] = [
     ("local-bytes", LOCAL_BYTES),
 ];
 
-fn parse(key: &str, text: &str) -> Result<TierSettings, String> {
-    let mut settings = TierSettings::default();
-    settings.set(key, text).map_err(|error| error.problem)?;
-    Ok(settings)
-}
-
-/// The metadata value for a flag's `text`. Sizes and durations mean the same as in other flags, and keep their spelling
-/// if a server reads them alike.
+/// The metadata value for a flag's `text`. It keeps its spelling, unless a server that is not yet upgraded would refuse
+/// that.
 fn value(key: &str, text: &str) -> Result<String, String> {
-    let plain = match key {
-        // An unset shell variable must not remove the tier, which deletes the backup.
-        _ if text.trim().is_empty() => return Err(format!("expected a value, or {OFF}")),
-        LOCAL_AGE if text != OFF => values::duration(text)?.to_string(),
-        LOCAL_BYTES if text != OFF => values::size(text)?.to_string(),
-        _ => text.to_owned(),
-    };
-    let is_alike = Ok(parse(key, &plain)?) == parse(key, text);
-    Ok(if is_alike { text.to_owned() } else { plain })
+    // An unset shell variable must not remove the tier, which deletes the backup.
+    if text.trim().is_empty() {
+        return Err(format!("expected a value, or {OFF}"));
+    }
+    TierSettings::default()
+        .set(key, text)
+        .map_err(|error| error.problem)?;
+    Ok(
+        match first_in_newer_notation(None, &[(key.into(), text.into())].into()) {
+            Some(LOCAL_AGE) => values::duration(text)?.to_string(),
+            Some(_) => values::size(text)?.to_string(),
+            None => text.to_owned(),
+        },
+    )
 }
 
 fn set(config: &mut Value, key: &str, value: Value) -> anyhow::Result<()> {
@@ -85,7 +85,8 @@ mod tests {
     fn values_mean_what_they_mean_in_other_flags() {
         for (key, text, expected) in [
             (LOCAL_BYTES, "10GB", "10GB"),
-            (LOCAL_BYTES, "64k", "65536"),
+            (LOCAL_BYTES, "64k", "64k"),
+            (LOCAL_BYTES, "65,536", "65536"),
             (LOCAL_AGE, "7d", "7d"),
             (LOCAL_AGE, "1w", "168h0m0s"),
             (LOCAL_AGE, "none", "none"),

@@ -21,6 +21,12 @@ pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
     if let Some(config) = args.non_empty("config") {
         command.args(["--config", config]);
     }
+    if name == "import" {
+        let given = ["replace", "skip", "keep-replicas"]
+            .into_iter()
+            .filter(|flag| args.is_on(flag));
+        command.args(given.map(|flag| format!("--{flag}")));
+    }
     // Replacing this process lets signals reach the command.
     Err(command.exec()).with_context(|| program.display().to_string())
 }

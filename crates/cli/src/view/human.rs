@@ -113,11 +113,6 @@ pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
-/// Escapes `text` for one line. Tables, sheets and the output functions do so themselves.
-pub(crate) fn printable(text: &str) -> String {
-    natterjack_text::printable(text).into_owned()
-}
-
 /// Lists the first few of `names`, and how many more there are.
 pub(crate) fn first_few<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const SHOWN: usize = 5;

@@ -9,7 +9,7 @@ use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::sync::LazyLock;
 
 use jiff::Zoned;
-use natterjack_text::{is_unprintable, printable};
+use natterjack_text::{printable, printable_json};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -109,7 +109,7 @@ impl Output {
 
     /// Prints serialized JSON and a line feed.
     pub(crate) fn json_text(&self, json: &str) -> io::Result<()> {
-        self.line(format_args!("{}", escape_json(json)))
+        self.line(format_args!("{}", printable_json(&json.replace('\r', ""))))
     }
 
     pub(crate) fn flush(&self) -> io::Result<()> {
@@ -157,21 +157,6 @@ impl Write for &Output {
     }
 }
 
-/// Replaces the unprintable characters that JSON allows in strings, such as DEL and the C1 controls, with its escapes.
-pub(crate) fn escape_json(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        match c {
-            // These can only be white space between values.
-            '\r' => {}
-            '\n' | '\t' => escaped.push(c),
-            c if is_unprintable(c) => escaped += &format!("\\u{:04x}", u32::from(c)),
-            c => escaped.push(c),
-        }
-    }
-    escaped
-}
-
 /// Writes a timestamped status line to standard error.
 pub(crate) fn log(text: impl fmt::Display) {
     // Keeps the order of results and messages on a terminal. A failure shows again at the last flush.
@@ -215,7 +200,7 @@ mod tests {
     #[test]
     fn escaped_json_has_the_same_value() {
         let value = serde_json::json!({"a\u{9b}": "\x1b\x7f\u{202e}\r\n\\"});
-        let text = escape_json(&serde_json::to_string_pretty(&value).unwrap());
+        let text = printable_json(&serde_json::to_string_pretty(&value).unwrap()).into_owned();
         assert_eq!(Styled::new(&text).as_str(), text);
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
     }

@@ -109,4 +109,25 @@ mod tests {
                         --routes=nats://*@h:2,nats://h:3 --routes *@h:4,h:5";
         assert_eq!(redacted(&args(given)), args(&expected.replace('*', REDACTED)));
     }
+
+    #[test]
+    fn no_form_of_a_url_keeps_its_secret() {
+        for (url, expected) in [
+            ("nats://u:se,cret@h:1", "nats://[REDACTED]@h:1"),
+            ("nats://u:se@cr=et@h:1", "nats://[REDACTED]@h:1"),
+            ("u:secret@h:1", "[REDACTED]@h:1"),
+            ("u:se,cret@h:1", "[REDACTED]@h:1"),
+            ("nats://h:1/?token=se,cret", "nats://h:1/?[REDACTED]"),
+            ("nats://u:se?cret@h:1", "nats://[REDACTED]"),
+            ("nats://h:1", "nats://h:1"),
+        ] {
+            for flag in ["-cluster", "--cluster_listen", "--routes", "-r"] {
+                assert_eq!(redacted(&[flag.into(), url.into()]), [flag, expected]);
+                assert_eq!(
+                    redacted(&[format!("{flag}={url}")]),
+                    [format!("{flag}={expected}")]
+                );
+            }
+        }
+    }
 }

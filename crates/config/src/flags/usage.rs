@@ -4,7 +4,7 @@
 pub const USAGE: &str = "\
 Usage: natterjack-server [options]
        natterjack-server fsck <store_dir> [--export <file>] [--repair] [--json] [-c <config with the key>]
-       natterjack-server import <nats-server's store_dir>... --to <store_dir> [-c <config with the key>]
+       natterjack-server import <nats-server's store_dir>... --to <store_dir> [-c <config with the key>] [--replace | --skip] [--keep-replicas]
        natterjack-server export <store_dir> --to <nats-server's store_dir> [-c <config with the key>]
 
 Server Options:

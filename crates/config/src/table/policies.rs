@@ -93,8 +93,8 @@ pub(crate) static POLICY: Section<ConsumerPolicy> = Section {
         },
         Key {
             names: &["dead_letter_expired"],
-            default: "",
-            example: "true",
+            default: "true",
+            example: "false",
             reload: Reload::Live,
             about: "Whether messages that expire unprocessed become dead letters.",
             read: read_setting,

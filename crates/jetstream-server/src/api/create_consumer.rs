@@ -125,7 +125,8 @@ impl ApiTask {
             names,
             sourcing: SourcingKind::NotSourcing,
         };
-        stream.send(ApiEvent::CreateConsumer(Box::new(creation)));
+        let event = ApiEvent::CreateConsumer(Box::new(creation));
+        crate::tier::watchers::send_creation(&self.account.jetstream, &stream, &request.body, event);
     }
 }
 

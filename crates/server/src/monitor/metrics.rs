@@ -220,7 +220,7 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     );
     page.single(
         "jetstream_full",
-        "Whether the disk is full.",
+        "Whether the disk is full, or the default max_file_store is reached.",
         is(health == Health::Full),
     );
     let poisoned = matches!(health, Health::Poisoned(_));

@@ -1,6 +1,5 @@
 //! `/varz`: general server settings and statistics.
 
-pub(super) mod cmdline;
 mod websocket;
 
 use std::sync::Arc;
@@ -56,7 +55,10 @@ pub(crate) fn memory() -> u64 {
 
 /// `/debug/vars`. Of Go's runtime statistics, only the memory obtained from the OS has an equivalent here.
 pub(crate) fn expvars() -> Value {
-    json!({"memstats": {"Sys": memory()}, "cmdline": cmdline::cmdline()})
+    let arguments: Vec<_> = std::env::args_os()
+        .map(|arg| arg.to_string_lossy().into_owned())
+        .collect();
+    json!({"memstats": {"Sys": memory()}, "cmdline": natterjack_config::flags::redacted(&arguments)})
 }
 
 /// CPU time used so far, in seconds.

@@ -19,7 +19,7 @@ pub(crate) enum WriteError {
 
 /// Writes the process id, without a newline, since some readers do not trim it.
 pub(crate) fn write_pid(path: &str) -> Result<(), WriteError> {
-    // Not private: other users' scripts read it.
+    // Public: other users' scripts read it.
     std::fs::write(path, std::process::id().to_string()).map_err(|error| WriteError::Pid(path.into(), error))
 }
 
@@ -81,9 +81,9 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), WriteErro
         };
         ports.insert("leafnodes".into(), vec![format!("{scheme}://{address}")].into());
     }
-    // Written atomically, so that programs that wait for the file never see partial content. Not private,
-    // since they may run as other users.
+    // Written atomically, so that programs that wait for the file never see partial content.
     let temp_path = path.with_extension("ports.new");
+    // Public: those programs may run as other users.
     std::fs::write(&temp_path, serde_json::Value::Object(ports).to_string())
         .and_then(|()| std::fs::rename(&temp_path, &path))
         .map_err(|error| WriteError::Ports(path, error))

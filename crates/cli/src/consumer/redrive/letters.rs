@@ -15,7 +15,6 @@ use natterjack_subject::{is_valid_subject, matches};
 use super::plan::Plan;
 
 use crate::input::args::Args;
-use crate::view::human;
 use crate::view::progress::{Progress, Unit};
 
 /// A batch ends at this many dead letters or bytes.
@@ -40,10 +39,10 @@ impl Letter {
     /// The reason, with the worker's text.
     pub(super) fn reason(&self) -> String {
         let reason = String::from_utf8_lossy(self.message.headers().get(REASON).unwrap_or_default());
-        human::printable(&match &self.origin.detail {
+        match &self.origin.detail {
             Some(detail) => format!("{reason} ({detail})"),
             None => reason.into_owned(),
-        })
+        }
     }
 }
 

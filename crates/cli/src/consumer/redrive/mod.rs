@@ -140,7 +140,7 @@ async fn survey(session: &Session, plan: &Plan, lists: bool) -> anyhow::Result<S
             survey.predecessors.insert(letter.origin.consumer.clone());
         }
         if lists && survey.count <= LISTED_MAX {
-            let (time, subject) = (human::time(letter.message.time), human::printable(subject));
+            let time = human::time(letter.message.time);
             let reason = letter.reason();
             session
                 .out

@@ -36,7 +36,10 @@ const EDGES: &[(&str, &[&str])] = &[
         "crates/jetstream",
         &["cron", "formats", "jsapi", "ordering", "store", "subject", "tier"],
     ),
-    ("crates/config", &["conf", "auth", "grants", "jsapi", "subject"]),
+    (
+        "crates/config",
+        &["text", "conf", "auth", "grants", "jsapi", "subject"],
+    ),
     ("crates/raft", &["store", "jetstream", "subject"]),
     ("crates/raft/null-histogram", &[]),
     ("crates/runtime", &[]),
@@ -47,7 +50,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "crates/client",
-        &["files", "proto", "jsapi", "auth", "subject", "tls"],
+        &["text", "files", "proto", "jsapi", "auth", "subject", "tls"],
     ),
     ("crates/console", &["changes", "findings", "jsapi", "subject"]),
     (

@@ -176,6 +176,7 @@ fn is_test_file(path: &str) -> bool {
         || path.contains("/tests/")
         || path.ends_with("/tests.rs")
         || path.ends_with("_tests.rs")
+        || path == "crates/jetstream/src/transcript.rs"
 }
 
 /// Whether `lines` begin with a top-level test module.

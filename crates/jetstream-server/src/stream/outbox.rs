@@ -334,18 +334,3 @@ impl Effects for Outbox {
         rand::random()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn extra_headers_follow_the_stored_ones() {
-        let mut out = Vec::new();
-        join_headers(b"NATS/1.0\r\nA: 1\r\n\r\n", b"B: 2\r\n", &mut out);
-        assert_eq!(out, b"NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n");
-        out.clear();
-        join_headers(b"", b"B: 2\r\n", &mut out);
-        assert_eq!(out, b"NATS/1.0\r\nB: 2\r\n\r\n");
-    }
-}

@@ -199,6 +199,18 @@ mod tests {
     }
 
     #[test]
+    fn an_opened_block_takes_more_fields() {
+        for (block, expected) in [
+            ("NATS/1.0\r\nA: 1\r\n\r\n", "NATS/1.0\r\nA: 1\r\n"),
+            ("", "NATS/1.0\r\n"),
+        ] {
+            let mut opened = Vec::new();
+            open_headers(&mut opened, block.as_bytes());
+            assert_eq!(opened, expected.as_bytes());
+        }
+    }
+
+    #[test]
     fn no_first_line_stays_that_a_client_could_take_for_a_status() {
         for first in [
             "NATS/1.0 503",

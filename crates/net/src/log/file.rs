@@ -46,6 +46,7 @@ impl LogFile {
     /// # Errors
     /// The file cannot be opened.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
+        // Public: log collectors read it through its group.
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).mode(MODE).open(path)?;
         let written = file.metadata()?.len();

@@ -76,7 +76,7 @@ pub use memory::MemoryUse;
 pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};
 pub use segment::cursor::MessageRef;
 pub use stats::StoreStats;
-pub use store::{Health, Store, StoreOptions, UpkeepRequest, stream_folder};
+pub use store::{Health, SAFE_FOLDER, Store, StoreOptions, UpkeepRequest, stream_folder};
 pub use subjects::SubjectState;
 pub use traits::{
     Due, IgnoreRemoved, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep,

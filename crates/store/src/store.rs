@@ -110,6 +110,10 @@ pub struct Store {
     may_be_truncated: bool,
 }
 
+/// The folder of a store for small files that must not get lost. When nats-server starts on the same `store_dir`, it
+/// deletes all files that are not in a folder.
+pub const SAFE_FOLDER: &str = "_store_";
+
 /// Folder of stream `id` in the store in `root`.
 #[must_use]
 pub fn stream_folder(root: &Path, id: GroupId) -> PathBuf {

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use natterjack_config::options::Options;
 use natterjack_store::disk::{make_dir, replace_file};
-use natterjack_store::{Disk, OsDisk, fsck};
+use natterjack_store::{Disk, OsDisk, SAFE_FOLDER, fsck};
 
 use super::nats_store::{self, subfolders};
 use super::raft_state::RaftState;
@@ -23,7 +23,6 @@ use crate::storage::names::registry;
 use crate::storage::privacy::OWN_ENTRIES;
 use crate::storage::{encryption, strays};
 
-const FILE: &str = "IMPORTED";
 /// Stands for the meta log of a cluster member, which may hold no stream itself. No stream has such a name.
 pub const META_LOG: &str = "_js_/_meta_";
 /// How much of a file's end a digest covers. That has the checksum of a block's last record.
@@ -32,6 +31,10 @@ const TAIL_BYTES: u64 = 4096;
 /// An account and the name of a stream.
 pub type Key = (String, String);
 pub type Digests = BTreeMap<Key, u32>;
+
+fn list_path(root: &Path) -> PathBuf {
+    root.join(SAFE_FOLDER).join("IMPORTED")
+}
 
 fn folder_of(root: &Path, (account, name): &Key) -> PathBuf {
     let streams = if name == META_LOG { "" } else { "streams" };
@@ -108,12 +111,12 @@ pub fn scan(root: &Path) -> io::Result<Digests> {
 
 /// Whether the store in `root` keeps the list, which earlier versions did not.
 pub fn exists(root: &Path) -> bool {
-    root.join(FILE).exists()
+    list_path(root).exists()
 }
 
 /// The streams as they were imported. A damaged list counts as empty, which makes all of them pending.
 pub fn read(root: &Path) -> Digests {
-    let file = fs::read(root.join(FILE)).unwrap_or_default();
+    let file = fs::read(list_path(root)).unwrap_or_default();
     let list: Vec<(Key, u32)> = serde_json::from_slice(&file).unwrap_or_default();
     list.into_iter().collect()
 }
@@ -135,11 +138,7 @@ pub fn set_store_aside(root: &Path) -> io::Result<PathBuf> {
         .ok_or(ErrorKind::AlreadyExists)?;
     let target = aside.join("jetstream");
     make_dir(&OsDisk, &target)?;
-    for name in OWN_ENTRIES
-        .into_iter()
-        .chain([FILE])
-        .filter(|name| root.join(name).exists())
-    {
+    for name in OWN_ENTRIES.into_iter().filter(|name| root.join(name).exists()) {
         fs::rename(root.join(name), target.join(name))?;
     }
     OsDisk.sync_dir(&target)?;
@@ -153,7 +152,8 @@ pub fn add(root: &Path, streams: Digests) -> io::Result<()> {
     all.retain(|key, _| !is_gone(root, key));
     all.extend(streams);
     let list: Vec<_> = all.into_iter().collect();
-    replace_file(&OsDisk, &root.join(FILE), &serde_json::to_vec(&list)?)
+    make_dir(&OsDisk, &root.join(SAFE_FOLDER))?;
+    replace_file(&OsDisk, &list_path(root), &serde_json::to_vec(&list)?)
 }
 
 /// Those of the `found` streams that are not imported as they are now.
@@ -261,7 +261,7 @@ mod tests {
         }
         unfinished::mark(root, &[("B".into(), "T".into())]).unwrap();
         assert_eq!(pending_names(root), ["T"]);
-        put(root, FILE, "damaged");
+        fs::write(list_path(root), "damaged").unwrap();
         assert_eq!(pending_names(root).len(), 3);
     }
 }

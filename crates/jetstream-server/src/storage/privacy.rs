@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use natterjack_files::private::restrict;
+use natterjack_store::SAFE_FOLDER;
 use natterjack_store::disk::{close_tree, is_open_to_all};
 
 use super::LOCK_FILE;
@@ -10,7 +11,7 @@ use crate::migration::nats_store;
 
 /// The store's own files and folders. nats-server's accounts or an operator's files may lie beside them. The journal
 /// and its keys come last, so that the catalog stays readable while the others are moved.
-pub(crate) const OWN_ENTRIES: [&str; 9] = [
+pub(crate) const OWN_ENTRIES: [&str; 10] = [
     "streams",
     "groups",
     "tiers",
@@ -19,6 +20,7 @@ pub(crate) const OWN_ENTRIES: [&str; 9] = [
     "journal",
     "KEYS",
     "KEYS.copy",
+    SAFE_FOLDER,
     LOCK_FILE,
 ];
 

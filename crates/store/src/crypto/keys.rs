@@ -1,5 +1,5 @@
-//! The `KEYS` file, which holds the store's key, encrypted with the operator's key. It is stored twice, and both copies
-//! are durable before anything is encrypted. Changing the operator's key or the cipher rewrites only this file.
+//! The `KEYS` file, which holds the store's key, encrypted with the operator's key. It is stored three times, and all
+//! copies are durable before anything is encrypted. Changing the operator's key or the cipher rewrites only this file.
 
 use std::io;
 use std::path::Path;
@@ -11,11 +11,12 @@ use super::{Cipher, Encryption, Key};
 use crate::codec;
 use crate::damage::Damage;
 use crate::disk::stored::FileCopies;
-use crate::disk::{Disk, replace_file};
+use crate::disk::{Disk, is_full, make_dir, replace_file};
+use crate::store::SAFE_FOLDER;
 
 const MAGIC: [u8; 8] = *b"NJKEYS01";
-/// The two copies.
-pub(crate) const KEY_NAMES: [&str; 2] = ["KEYS", "KEYS.copy"];
+/// The copies. The last is in [`SAFE_FOLDER`], and earlier versions do not know it.
+const KEY_NAMES: [&str; 3] = ["KEYS", "KEYS.copy", "_store_/KEYS"];
 const INFO: &[u8] = b"natterjack keys 1";
 const SALT_BYTES: usize = 32;
 
@@ -104,13 +105,43 @@ impl KeyFiles {
         Err(key_error(io::ErrorKind::PermissionDenied, text))
     }
 
-    /// Whether both copies are intact and use the current key and cipher of `encryption`.
-    fn is_up_to_date(&self, encryption: &Encryption) -> bool {
-        let is_current = |c: KeyCopy<'_>| {
-            let right = matches!(c, KeyCopy::Intact(_, cipher, _) if cipher == encryption.cipher);
-            right && open_with(&c, &encryption.key).is_some()
+    /// A copy that holds `secret` under the current key and cipher of `encryption`.
+    fn current(&self, secret: &Secret, encryption: &Encryption) -> Option<&[u8]> {
+        let is_current = |file: &&[u8]| {
+            let copy = decode(file);
+            matches!(copy, KeyCopy::Intact(_, cipher, _) if cipher == encryption.cipher)
+                && open_with(&copy, &encryption.key).as_ref() == Some(secret)
         };
-        self.0.len() == KEY_NAMES.len() && self.copies().all(is_current)
+        self.0.iter().map(|(_, file)| &**file).find(is_current)
+    }
+
+    /// Makes every copy hold `secret` under the current key and cipher of `encryption`.
+    fn update(
+        &self,
+        disk: &dyn Disk,
+        root: &Path,
+        secret: &Secret,
+        encryption: &Encryption,
+    ) -> io::Result<()> {
+        let current = self.current(secret, encryption);
+        let file = match current {
+            Some(file) => file.to_vec(),
+            None => encode(secret, &encryption.key, encryption.cipher)?,
+        };
+        for name in KEY_NAMES {
+            let found = self.0.iter().find(|(found, _)| *found == name);
+            if found.is_some_and(|(_, found)| *found == file) {
+                continue;
+            }
+            let written = make_dir(disk, &root.join(SAFE_FOLDER))
+                .and_then(|()| replace_file(disk, &root.join(name), &file));
+            // A store on a full disk must open, so that messages can be deleted. The next start adds the copy.
+            let can_wait = found.is_none() && current.is_some();
+            if !(can_wait && written.as_ref().is_err_and(is_full)) {
+                written?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -137,15 +168,10 @@ pub(crate) fn open(
     for (name, file) in &found.0 {
         if matches!(decode(file), KeyCopy::Damaged) {
             let path = root.join(name);
-            damage.report(format!("{}: is corrupt; the other copy is used", path.display()));
+            damage.report(format!("{}: is corrupt; another copy is used", path.display()));
         }
     }
-    if !found.is_up_to_date(encryption) {
-        let file = encode(&secret, &encryption.key, encryption.cipher)?;
-        for name in KEY_NAMES {
-            replace_file(disk, &root.join(name), &file)?;
-        }
-    }
+    found.update(disk, root, &secret, encryption)?;
     Ok(Some(Vault::new(secret, encryption.cipher)))
 }
 
@@ -174,7 +200,7 @@ pub(crate) fn exist(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::sim::{Crash, SimDisk};
+    use crate::disk::sim::{Crash, Faults, SimDisk};
 
     const ROOT: &str = "/s";
 
@@ -243,14 +269,46 @@ mod tests {
     }
 
     #[test]
-    fn one_damaged_copy_is_harmless_and_two_are_reported() {
+    fn one_intact_copy_is_enough_and_none_is_reported() {
         let (disk, secret) = made();
         let one = with("one", None, Cipher::default());
-        let [first, second] = KEY_NAMES.map(|name| Path::new(ROOT).join(name));
-        assert!(disk.flip(&first, 40, 1));
-        assert_eq!(try_open(&disk, Some(&one)), Ok(Some(secret)));
-        assert!(disk.flip(&first, 40, 1) && disk.flip(&second, 60, 3));
+        let paths = KEY_NAMES.map(|name| Path::new(ROOT).join(name));
+        for intact in &paths {
+            let mut others = paths.iter().filter(|path| *path != intact);
+            assert!(others.all(|path| disk.flip(path, 40, 1)));
+            assert_eq!(try_open(&disk, Some(&one)), Ok(Some(secret)));
+        }
+        assert!(paths.iter().all(|path| disk.flip(path, 60, 3)));
         let text = try_open(&disk, Some(&one)).unwrap_err();
         assert!(text.contains("no copy of KEYS is intact"), "{text}");
+    }
+
+    #[test]
+    fn the_key_survives_a_start_of_nats_server() {
+        let (disk, secret) = made();
+        let root = Path::new(ROOT);
+        let files = disk.files().into_iter().map(|(path, _)| path);
+        let removed: Vec<_> = files.filter(|path| path.parent() == Some(root)).collect();
+        removed.iter().for_each(|path| disk.remove(path).unwrap());
+        assert!(try_open(&disk, None).is_err(), "taken for a plain store");
+        let one = with("one", None, Cipher::default());
+        assert_eq!(try_open(&disk, Some(&one)), Ok(Some(secret)));
+        assert!(removed.iter().all(|path| disk.content(path).is_some()));
+    }
+
+    #[test]
+    fn an_earlier_store_gets_the_third_copy_once_there_is_room() {
+        let (disk, secret) = made();
+        let third = Path::new(ROOT).join(SAFE_FOLDER).join("KEYS");
+        disk.remove(&third).unwrap();
+        let one = with("one", None, Cipher::default());
+        for capacity in [Some(disk.used()), None] {
+            disk.set_faults(Faults {
+                capacity,
+                ..Faults::default()
+            });
+            assert_eq!(try_open(&disk, Some(&one)), Ok(Some(secret)));
+            assert_eq!(disk.content(&third).is_some(), capacity.is_none());
+        }
     }
 }

@@ -97,7 +97,11 @@ pub(crate) struct FileCopies {
 }
 
 impl FileCopies {
-    pub(crate) fn read(disk: &dyn Disk, dir: &Path, names: [&'static str; 2]) -> io::Result<Self> {
+    pub(crate) fn read<const N: usize>(
+        disk: &dyn Disk,
+        dir: &Path,
+        names: [&'static str; N],
+    ) -> io::Result<Self> {
         let mut copies = Self::default();
         for name in names {
             let path = dir.join(name);

@@ -5,7 +5,7 @@
     reason = "a test ends where something is not as it should be"
 )]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
@@ -211,8 +211,8 @@ fn a_store_without_its_keys_is_not_taken_for_a_new_one() {
     work(&store, false);
     store.shutdown();
     let root = Path::new(ROOT);
-    let copies = ["KEYS", "KEYS.copy"].map(|name| root.join(name));
-    let away = |path: &Path| root.join("away").with_extension(path.file_name().unwrap());
+    let copies = ["KEYS", "KEYS.copy", "_store_/KEYS"].map(|name| root.join(name));
+    let away = |path: &Path| PathBuf::from(format!("{}.away", path.display()));
     for path in &copies {
         disk.rename(path, &away(path)).unwrap();
     }

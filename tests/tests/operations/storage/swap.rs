@@ -205,7 +205,7 @@ fn an_import_by_an_earlier_version_is_recognized() -> Outcome {
         let mut server = launch(None, store.path()).await?;
         patient::delete(&server.client().await?, "S0").await?;
         // Earlier versions keep no list.
-        let list = store.path().join("jetstream/IMPORTED");
+        let list = store.path().join("jetstream/_store_/IMPORTED");
         std::fs::remove_file(&list)?;
         server.restart().await?;
         assert_eq!(counts(&server).await?, json!({"S1": 5}));
@@ -227,7 +227,9 @@ fn a_key_is_needed_and_later_writes_of_nats_server_are_noticed() -> Outcome {
     run_within(LIMIT, async {
         let store = tempfile::tempdir()?;
         let [right, wrong] = ["right", "wrong"].map(|key| format!("{}/{key}", store.path().display()));
-        std::fs::write(&right, "jetstream { key: right }")?;
+        // With a system account of its own, nats-server deletes the files beside its accounts' folders.
+        let accounts = "accounts { SYS {} }, system_account: SYS";
+        std::fs::write(&right, format!("jetstream {{ key: right }}, {accounts}"))?;
         std::fs::write(&wrong, "jetstream { key: wrong }")?;
         let start = |executable| {
             let args = ["-sd", &store.path().display().to_string(), "-c", &right].map(str::to_owned);

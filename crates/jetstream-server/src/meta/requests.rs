@@ -161,6 +161,9 @@ mod tests {
         check::<UsageReport>(r#"{"streams":[],"api":[4,5],"other_tiers":[[1,3,2]]}"#);
         check::<NameUpdates>(r#"{"upto":{"run":1,"number":2},"streams":[[1,"c."],[2,null]]}"#);
         check::<Progress>(r#"{"state":"ok","activity":"opening","error":""}"#);
+        check::<Progress>(
+            r#"{"state":"ok","activity":"","error":"","folder":{"tier":"cold","id":"a","writers":[1],"is_restored":true,"is_read_only":false,"saved_seq":2,"saved_ns":3},"tells_folder":true}"#,
+        );
         check::<ReplicaDigest>(r#"{"applied":1,"digest":2}"#);
     }
 }

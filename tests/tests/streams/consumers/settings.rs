@@ -121,7 +121,7 @@ fn a_reloaded_policy_orders_a_queue_group_and_keeps_its_dead_letters() -> Outcom
             );
         }
 
-        server.reload("").await?;
+        server.reload("consumer_policies: []").await?;
         explained(&client, "the policy's end", |info| {
             info["name"] == "c" && info["ordering"].is_null()
         })

@@ -30,10 +30,10 @@ pub(crate) struct Progress {
     pub(super) state: String,
     pub(super) activity: String,
     pub(super) error: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) folder: Option<Folder>,
     /// False from an earlier version, which omits `folder`.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) tells_folder: bool,
 }
 

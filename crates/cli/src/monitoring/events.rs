@@ -15,7 +15,6 @@ use crate::view::{Sheet, human, outln};
 
 /// Capacity of the channel from the subscriptions to the printer.
 const QUEUE_CAPACITY: usize = 1024;
-/// Indentation of an event's lines.
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {

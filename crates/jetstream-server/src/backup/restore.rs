@@ -112,6 +112,7 @@ impl ArchiveReceiver {
             .staging_key
             .create(&self.path)
             .map_err(errors::stream_restore);
+        let sync = |file: StagingFile| run_blocking(true, || file.sync()).map_err(errors::stream_restore);
         loop {
             timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
             self.mailbox.take(&mut chunks);
@@ -125,9 +126,6 @@ impl ArchiveReceiver {
                 });
                 if chunk.is_empty() || (file.is_err() && !reply.is_empty()) {
                     outbox.dispatcher.flush();
-                    let sync = |file: StagingFile| {
-                        run_blocking(true, || file.sync()).map_err(errors::stream_restore)
-                    };
                     let path = file.and_then(sync).map(|()| self.path.clone());
                     return Some(ReceivedArchive { path, bytes, reply });
                 }

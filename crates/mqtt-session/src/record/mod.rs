@@ -119,7 +119,7 @@ impl Will {
             match backend.call_stream(&message, routing, false).await {
                 Err(failure) if failure.kind == FailureKind::Unavailable => return Err(failure),
                 // Sessions get a will that the stream has refused, since nobody can send it again.
-                captured => stored = stored.and(captured.map(drop)),
+                captured => stored = stored.and_then(|()| captured.map(drop)),
             }
         }
         backend.count(Counter::WillsPublished);

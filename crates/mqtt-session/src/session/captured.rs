@@ -53,7 +53,7 @@ impl Session {
                 return Ok(true);
             }
             let now_ms = client.now_ms();
-            if now_ms >= *deadline_ms.get_or_insert(now_ms.saturating_add(client.api_timeout_ms())) {
+            if now_ms >= *deadline_ms.get_or_insert_with(|| now_ms.saturating_add(client.api_timeout_ms())) {
                 return Err(store_failed(&Failure::no_answer_from(&capture.stream)));
             }
             let was_idle = self.incoming.is_idle();

@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 pub(crate) mod default_folder;
 mod error;
 pub mod inline_commit;
+mod lock;
 pub(crate) mod maintenance;
 pub mod misplaced;
 pub mod names;
@@ -12,7 +13,7 @@ pub(crate) mod privacy;
 mod standalone;
 pub(crate) mod strays;
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -23,13 +24,14 @@ use natterjack_store::{Cipher, Encryption, Key};
 
 pub(crate) use capacity::{is_short_of_space, journal_files_max, reserve_bytes};
 pub use error::{DirectoryError, StorageError};
-
-/// The file in the storage directory that a running server has locked.
-const LOCK_FILE: &str = "LOCK";
+pub use lock::StoreLock;
 
 /// Creates the folder if needed, locks it for this process, and runs `open`. Returns the lock and the result of `open`
 /// once the folder is durable. Its syncs run beside those of `open`, so that a start does not wait for each in turn.
-pub(crate) fn lock_and_open<T>(folder: &Path, open: impl FnOnce() -> T) -> Result<(File, T), DirectoryError> {
+pub(crate) fn lock_and_open<T>(
+    folder: &Path,
+    open: impl FnOnce() -> T,
+) -> Result<(StoreLock, T), DirectoryError> {
     let created = folder.ancestors().take_while(|path| is_missing(path));
     let parents: Vec<&Path> = created.filter_map(Path::parent).collect();
     let lock = lock(folder)?;
@@ -71,32 +73,13 @@ fn sync_parent(parent: &Path) -> Result<(), DirectoryError> {
 }
 
 /// Creates the folder if needed, and locks it for this process.
-fn lock(folder: &Path) -> Result<File, DirectoryError> {
+fn lock(folder: &Path) -> Result<StoreLock, DirectoryError> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
         _ => return Err(DirectoryError::NotADirectory),
     }
-    let path = folder.join(LOCK_FILE);
-    let file = private::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(&path)
-        .map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied if path.exists() => DirectoryError::Io { path, error },
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => DirectoryError::NotWritable,
-            _ => DirectoryError::Io { path, error },
-        })?;
-    let name = folder.display();
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Err(DirectoryError::InUse(folder.to_owned())),
-        Err(TryLockError::Error(error)) => tracing::warn!(
-            "Storage directory {name} is on a file system without locks ({error}): make sure that no other server uses it"
-        ),
-    }
-    Ok(file)
+    StoreLock::create(folder)
 }
 
 /// Syncs the directory itself. The store depends on that, but some file systems do not support it.

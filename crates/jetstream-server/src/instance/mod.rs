@@ -8,7 +8,6 @@ mod startup;
 pub(crate) mod streams;
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,6 +26,7 @@ use crate::host::Host;
 use crate::meta::group::MetaGroup;
 use crate::reconcile::node::ClusterNode;
 use crate::storage::StorageError;
+use crate::storage::StoreLock;
 use crate::storage::catalog::CatalogLog;
 use crate::storage::names::StreamName;
 pub use error::StartError;
@@ -59,7 +59,7 @@ pub struct JetStream {
     pub(crate) deletions: crate::tier::deletion::Deletions,
     accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
     background: Mutex<Background>,
-    lock: Mutex<Option<File>>,
+    lock: Mutex<Option<StoreLock>>,
 }
 
 /// Background tasks and API subscriptions, which end when JetStream shuts down.

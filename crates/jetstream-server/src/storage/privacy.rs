@@ -6,7 +6,7 @@ use natterjack_files::private::restrict;
 use natterjack_store::SAFE_FOLDER;
 use natterjack_store::disk::{close_tree, is_open_to_all};
 
-use super::LOCK_FILE;
+use super::lock::LOCK_FILE;
 use crate::migration::nats_store;
 
 /// The store's own files and folders. nats-server's accounts or an operator's files may lie beside them. The journal

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,8 +10,8 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP, Meta};
-use natterjack_jetstream_server::storage::misplaced;
 use natterjack_jetstream_server::storage::names::{StoredNames, StreamName};
+use natterjack_jetstream_server::storage::{StoreLock, misplaced};
 use natterjack_jsapi::GoTime;
 use natterjack_store::fsck::{self, Content, Exported, Report};
 use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, has_only_label, stream_folder};
@@ -68,11 +67,10 @@ pub(crate) fn run(
 ) -> (String, ExitCode) {
     let root = store_root(dir);
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-    let lock_file = File::open(root.join("LOCK")).ok();
-    if lock_file.as_ref().is_some_and(|file| file.try_lock().is_err()) {
+    let Some(_lock) = StoreLock::existing(&root) else {
         let text = format!("fsck: {} is in use by a server", root.display());
         return (text, ExitCode::from(FAILED));
-    }
+    };
     let exported = export.map(|path| export_messages(&disk, &root, encryption, Path::new(path)));
     let exported = match exported.transpose() {
         Ok(exported) => exported,
@@ -117,8 +115,7 @@ pub(crate) fn run(
 
 /// Whether a server holds the lock of the store in `root`.
 pub(crate) fn is_in_use(root: &Path) -> bool {
-    let lock = File::open(root.join("LOCK")).ok();
-    lock.is_some_and(|file| file.try_lock().is_err())
+    StoreLock::existing(root).is_none()
 }
 
 /// The streams that a store has, as read without opening it.

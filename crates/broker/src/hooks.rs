@@ -51,6 +51,9 @@ pub trait JetStreamHooks: Debug + Send + Sync {
     /// The name of the stream that captures `subject` and acknowledges its messages, whether or not it is online.
     fn acknowledging_stream(&self, account: &str, subject: &[u8]) -> Option<Arc<str>>;
 
+    /// Whether this server knows all streams that existed when it started. A cluster member must catch up first.
+    fn knows_earlier_streams(&self) -> bool;
+
     /// Whether the stream with the raft group `group` still exists, is replicated, and has a quorum online.
     fn expects_leader(&self, group: u64) -> bool;
 

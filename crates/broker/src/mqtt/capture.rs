@@ -13,6 +13,8 @@ use crate::router::dispatcher::Dispatcher;
 
 /// Prefix of the subjects of an [`AckReply`].
 pub const ACK_PREFIX: &str = "$MQTT.JSA.stream.";
+/// Stands for a stream that a server may not know yet while it catches up with its cluster. It never has a leader.
+const UNKNOWN_STREAM: &str = "(not known yet)";
 
 /// The reply subject `$MQTT.JSA.stream.<secret>.<requester>.<request>.<all|only>[.<answers>]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +63,11 @@ impl<'a> AckReply<'a> {
 /// is identified by its marker subscription, whose id also changes when the link to it is opened again.
 pub fn find(dispatcher: &mut Dispatcher, subject: &[u8]) -> Option<(Arc<str>, Option<u64>)> {
     let jetstream = dispatcher.broker.jetstream()?;
-    let stream = jetstream.acknowledging_stream(&dispatcher.account.name, subject)?;
+    // Read first, since it only ever becomes true.
+    let is_certain = jetstream.knows_earlier_streams();
+    let Some(stream) = jetstream.acknowledging_stream(&dispatcher.account.name, subject) else {
+        return (!is_certain).then(|| (UNKNOWN_STREAM.into(), None));
+    };
     let marker = pull_subject(&stream, b"*");
     let matched = dispatcher.matches(&marker);
     let markers = matched.plain.iter().map(|sub| &sub.0).filter(|sub| {

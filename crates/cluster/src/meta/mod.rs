@@ -76,6 +76,7 @@ pub struct MetaState<Rt: AsyncRuntime = ServerRuntime> {
     /// Whether the log was missing or damaged at startup.
     pub(crate) started_without_log: AtomicBool,
     has_reached_leader: AtomicBool,
+    knows_earlier_streams: AtomicBool,
     pub(crate) has_stopped: AtomicBool,
     /// Held shared by requests that change assignments, and exclusively by a repair, which never waits for it.
     pub(crate) assigning: RwLock<()>,
@@ -132,6 +133,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             started_without_log: AtomicBool::new(log.doubts()),
             log,
             has_reached_leader: AtomicBool::new(false),
+            knows_earlier_streams: AtomicBool::new(false),
             has_stopped: AtomicBool::new(false),
             assigning: RwLock::default(),
             membership: Mutex::default(),
@@ -194,6 +196,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.set_applied(LogIndex(0));
         self.started_without_log.store(true, Ordering::Relaxed);
         self.has_reached_leader.store(false, Ordering::Relaxed);
+        self.knows_earlier_streams.store(false, Ordering::Relaxed);
         // Its former peers must not send it their log again.
         self.cluster_id.store(cluster_id, Ordering::Release);
         node.notify(Notice::ClusterId(cluster_id));
@@ -259,6 +262,17 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.has_reached_leader
             .fetch_or(has_applied_commit, Ordering::Relaxed)
             || has_applied_commit
+    }
+
+    /// Whether the registry has every stream that existed when this server started. Takes no lock once that is so.
+    pub fn knows_earlier_streams(&self) -> bool {
+        if self.knows_earlier_streams.load(Ordering::Acquire) {
+            return true;
+        }
+        // A leader that has restarted too announces an old commit index at first.
+        let last = self.member().last().map_or(0, |at| at.index.0);
+        let knows = self.has_caught_up() && self.applied() >= self.known_at_start.min(last);
+        self.knows_earlier_streams.fetch_or(knows, Ordering::AcqRel) || knows
     }
 
     /// Whether the entry at `index` may predate this server's start, and so may be outdated or already acted on.

@@ -75,6 +75,10 @@ impl JetStreamHooks for JetStream {
         self.account(account)?.acknowledging_stream(subject)
     }
 
+    fn knows_earlier_streams(&self) -> bool {
+        !self.is_clustered() || self.meta_group().is_some_and(|meta| meta.knows_earlier_streams())
+    }
+
     fn led_stream(&self, account: &str, name: &str) -> Option<LedStream> {
         let stream = self
             .account(account)?

@@ -321,3 +321,39 @@ fn messages_and_wills_wait_for_a_stream_that_is_offline() -> Outcome {
         .await
     })
 }
+
+#[test]
+fn a_server_that_catches_up_acknowledges_nothing_for_a_stream_that_it_has_missed() -> Outcome {
+    run_within(Duration::from_secs(180), async {
+        let mut servers = cluster(3, CONFIG).await?;
+        let nats = servers[0].client().await?;
+        drop(join(&address(&servers[0]).await?, "first").await?);
+        servers[2].kill().await?;
+        let full = json!({"max_msgs": 1, "discard": "new", "num_replicas": 2});
+        put_stream(&nats, "CREATE", full).await?;
+        patient::publish(&nats, "tele.first", &[], "x".into()).await?;
+        servers[2].restart().await?;
+        let at = address(&servers[2]).await?;
+        let offer = async |id| {
+            let mut meter = Client::open(&at).await?;
+            // The message follows CONNECT without a wait, and so arrives as early as possible.
+            let connect = [text("MQTT"), vec![5, 2, 0, 0, 0], text(id)];
+            meter.send(0x10, &connect.concat()).await?;
+            meter
+                .send(0x32, &[&text("tele/2")[..], &[0, 1, 0]].concat())
+                .await?;
+            meter.packet().await?;
+            let (first, body) = meter.packet().await?;
+            Outcome::Ok((first == 0x40).then(|| body.get(2).copied()))
+        };
+        let answers = ["a", "b", "c"].map(|id| {
+            eventually("a PUBACK", READY, move || async move {
+                Ok(offer(id).await.ok().flatten())
+            })
+        });
+        for code in futures_util::future::try_join_all(answers).await? {
+            assert_eq!(code, Some(QUOTA_EXCEEDED));
+        }
+        Ok(())
+    })
+}

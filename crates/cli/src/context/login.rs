@@ -81,7 +81,9 @@ impl Source {
             lower.url = urls::without_logins(&lower.url);
             lower.login = self.login;
         }
-        if !self.url.is_empty() {
+        // Naming the same servers again must not drop the login in their URLs.
+        let keeps_login = urls::has_login(&lower.url) && urls::are_same_servers(&self.url, &lower.url);
+        if !self.url.is_empty() && !keeps_login {
             lower.url = self.url;
         }
         lower

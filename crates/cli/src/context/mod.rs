@@ -40,6 +40,8 @@ const NON_EMPTY_FLAGS: [&str; 18] = [
     "dead-letter-context",
     "dead-letter-domain",
 ];
+/// Flags that say as whom to connect.
+const IDENTITY_FLAGS: [&str; 6] = ["user", "token", "creds", "nkey", "jwt", "tlscert"];
 
 /// Server address and credentials of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +90,7 @@ impl Context {
 
     fn chosen(args: &Args) -> anyhow::Result<Self> {
         refuse_empty_flags(args)?;
+        refuse_empty_variables(args)?;
         if args.is_on("no-context") {
             ensure!(
                 !args.given("context"),
@@ -97,9 +100,7 @@ impl Context {
         }
         if let Some(name) = args.non_empty("context") {
             let context = Store::open()?.load(name)?;
-            if args.given("context") {
-                context.refuse_overriding_variables(args)?;
-            }
+            context.refuse_overriding_variables(args)?;
             return Ok(context);
         }
         let Ok(store) = Store::open() else {
@@ -113,7 +114,7 @@ impl Context {
         Ok(selected.unwrap_or_default())
     }
 
-    /// Fails if a variable contradicts this context, which the command line names: either may be the one that is meant.
+    /// Fails if a variable contradicts this context, which a flag or variable names: either may be the one that is meant.
     fn refuse_overriding_variables(&self, args: &Args) -> anyhow::Result<()> {
         let (own, flags) = (self.source(), flags(args));
         let (meant, used) = (
@@ -122,8 +123,8 @@ impl Context {
         );
         let name = &self.name;
         ensure!(
-            meant.url.is_empty() || without_password(&meant.url) == without_password(&used.url),
-            "NATS_URL and --context {name} name different servers; unset the variable, or add --server"
+            meant.url.is_empty() || urls::are_same_servers(&meant.url, &used.url),
+            "NATS_URL and the context {name} name different servers; unset the variable, or add --server"
         );
         // A variable may supply a password, seed or key.
         let identity = |source: &Source| {
@@ -137,7 +138,7 @@ impl Context {
         };
         ensure!(
             !meant.has_identity() || identity(&meant) == identity(&used),
-            "the NATS_ variables and --context {name} have different logins; unset the variables, or give the login as flags"
+            "the NATS_ variables and the context {name} have different logins; unset the variables, or give the login as flags"
         );
         Ok(())
     }
@@ -341,6 +342,21 @@ fn refuse_empty_flags(args: &Args) -> anyhow::Result<()> {
     NON_EMPTY_FLAGS
         .iter()
         .try_for_each(|flag| args.refuse_empty(flag))
+}
+
+/// Fails if a variable that would say where to connect, or as whom, is set but empty, as in `NATS_URL=$UNSET`.
+fn refuse_empty_variables(args: &Args) -> anyhow::Result<()> {
+    let has_login = flags(args).has_identity() || variables(args).has_identity();
+    let mut deciding = Vec::new();
+    deciding.extend((!args.given("server")).then_some("server"));
+    deciding.extend((!args.is_on("no-context")).then_some("context"));
+    deciding.extend(IDENTITY_FLAGS.into_iter().filter(|_| !has_login));
+    match deciding.into_iter().find_map(|flag| args.empty_variable(flag)) {
+        Some(variable) if !args.given("context") => {
+            bail!("{variable} is empty; give it a value, or unset it")
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether `value` differs from what Go writes for a field that is not set.

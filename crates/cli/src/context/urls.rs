@@ -41,6 +41,12 @@ pub(crate) fn without_password(list: &str) -> String {
     urls.collect::<Vec<_>>().join(",")
 }
 
+/// Whether two lists differ at most in their logins, and in writing out the default scheme.
+pub(super) fn are_same_servers(one: &str, other: &str) -> bool {
+    let servers = |list| without_password(list).replace("nats://", "");
+    servers(one) == servers(other)
+}
+
 /// Returns the `user:password` or token of the first URL. Fails if it matters which URL is chosen.
 pub(super) fn login(list: &str) -> anyhow::Result<Option<String>> {
     let urls = split(list);
@@ -50,6 +56,7 @@ pub(super) fn login(list: &str) -> anyhow::Result<Option<String>> {
         "a login in the server URLs has a comma; write it as %2C, and begin each URL with its scheme"
     );
     let users: Vec<_> = logins.iter().map(|login| (*login)?.split(':').next()).collect();
+    ensure!(!users.contains(&Some("")), "a login in the server URLs is empty");
     ensure!(
         users.windows(2).all(|pair| pair[0] == pair[1]),
         "the server URLs have different logins; give each the same, or use --user or --token"

@@ -62,6 +62,15 @@ impl Args {
         self.fallbacks.get(name).map(String::as_str)
     }
 
+    /// The environment variable of the flag `name`, if it is set but empty.
+    pub(crate) fn empty_variable(&self, name: &str) -> Option<&'static str> {
+        let variable = tree::flags_of(self.path)
+            .into_iter()
+            .find(|flag| flag.name == name)?
+            .variable?;
+        std::env::var_os(variable)?.is_empty().then_some(variable)
+    }
+
     /// Fails if the flag `name` was given with an empty value, where its absence would mean something else.
     pub(crate) fn refuse_empty(&self, name: &str) -> anyhow::Result<()> {
         ensure!(

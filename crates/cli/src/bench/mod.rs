@@ -132,7 +132,9 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(&stats::to_json(&results, size));
     }
-    outln!(session, "\n{}", stats::report(title(path), &results, size))?;
+    session
+        .out
+        .line(format_args!("\n{}", stats::report(title(path), &results, size)))?;
     if let Some(file) = session.args.non_empty("csv") {
         files::write(file, stats::csv(&results, size))?;
         outln!(session, "Saved metric data in csv file {file}")?;

@@ -393,11 +393,10 @@ impl Bucket<'_> {
                 let entry = self.entry(&message);
                 let (time, key, name) = (human::time(entry.time), &entry.key, self.name);
                 match entry.operation {
-                    "PUT" => outln!(
-                        self.session,
+                    "PUT" => self.session.out.line(format_args!(
                         "[{time}] PUT {name} > {key}: {}",
                         human::payload(&entry.value)
-                    )?,
+                    ))?,
                     _ if args.switch("deletes") == Some(false) => {}
                     "DEL" => outln!(self.session, "[{time}] DELETE {name} > {key}")?,
                     other => outln!(self.session, "[{time}] {other} {name} > {key}")?,

@@ -51,7 +51,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
             } else {
                 String::new()
             };
-            outln!(session, "{stamp}{}", line(step, server))?;
+            session.out.line(format_args!("{stamp}{}", line(step, server)))?;
             let error = step["error"].as_str().filter(|error| !error.is_empty());
             egress_count +=
                 usize::from(matches!(step["type"].as_str(), Some("eg" | "js")) && error.is_none());

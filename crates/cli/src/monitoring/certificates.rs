@@ -56,7 +56,7 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
         }
         print(session, &certificate, end)?;
         if args.is_on("pem") {
-            outln!(session, "{}", pem(der))?;
+            session.out.line(format_args!("{}", pem(der)))?;
         }
     }
     match problem {

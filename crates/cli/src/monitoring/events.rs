@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use crate::jetstream::pull::{self, Pull};
 use crate::session::{Session, take_server_error};
 use crate::view::output::log;
-use crate::view::{Sheet, human, outln};
+use crate::view::{Sheet, human};
 
 /// Capacity of the channel from the subscriptions to the printer.
 const QUEUE_CAPACITY: usize = 1024;
@@ -116,7 +116,7 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
         } else {
             let mut sheet = Sheet::new(format!("[{time}] {title}"));
             flatten(&mut sheet, "", &event);
-            outln!(session, "{}", sheet.render())?;
+            session.out.line(format_args!("{}", sheet.render()))?;
         }
     }
     Ok(session.out.flush()?)

@@ -99,7 +99,7 @@ pub(crate) async fn run(
         let height = (height / samples.len()).saturating_sub(4).max(2);
         for ((name, _, _), line) in samples.iter().zip(&lines) {
             let text = plot::line(name, line, width.saturating_sub(14), height);
-            outln!(session, "{text}")?;
+            session.out.line(format_args!("{text}"))?;
         }
         session.out.flush()?;
         before = samples;

@@ -60,7 +60,7 @@ async fn refresh_loop(session: &Session, mut keyboard: Option<Keyboard>) -> anyh
         let draw = |status: Option<String>| {
             clear(&session.out)?;
             if !session.out.json {
-                outln!(session, "{text}")?;
+                session.out.line(format_args!("{text}"))?;
             }
             session.out.table(&table)?;
             session.out.text(&status.unwrap_or_default())?;

@@ -49,7 +49,9 @@ fn search(session: &Session) -> anyhow::Result<()> {
     if names.is_empty() {
         return Ok(outln!(session, "No schemas matched {pattern:?}")?);
     }
-    Ok(outln!(session, "Matched Schemas:\n\n  {}", names.join("\n  "))?)
+    Ok(session
+        .out
+        .line(format_args!("Matched Schemas:\n\n  {}", names.join("\n  ")))?)
 }
 
 fn info(session: &Session) -> anyhow::Result<()> {
@@ -77,11 +79,10 @@ fn check(session: &Session) -> anyhow::Result<()> {
     } else if errors.is_empty() {
         outln!(session, "{file} validates against {name}")?;
     } else {
-        outln!(
-            session,
+        session.out.line(format_args!(
             "Validation errors in {file}:\n\n  {}",
             errors.join("\n  ")
-        )?;
+        ))?;
     }
     if !errors.is_empty() {
         bail!("{file} does not validate against {name}");
@@ -109,11 +110,10 @@ async fn request(session: &Session) -> anyhow::Result<()> {
     if errors.is_empty() {
         return Ok(outln!(session, "Response is a valid {kind} message")?);
     }
-    outln!(
-        session,
+    session.out.line(format_args!(
         "Message did not pass validation against {kind}\n\n   {}",
         errors.join("\n   ")
-    )?;
+    ))?;
     bail!("the reply does not validate against {kind}")
 }
 

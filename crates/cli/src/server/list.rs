@@ -218,11 +218,10 @@ pub(super) async fn ping(session: &Session) -> anyhow::Result<()> {
     )?;
     if session.args.is_on("graph") {
         let bars = plot::histogram(&times, 10, |time| format!("{time:.2}ms"));
-        outln!(
-            session,
+        session.out.line(format_args!(
             "\n{}",
             plot::bars("Responses by time", &bars, 40, human::float)
-        )?;
+        ))?;
     }
     check_expected(session, count)
 }

@@ -8,7 +8,7 @@ use serde_json::{Deserializer, Value, json};
 use super::system::{gather, request_one};
 use crate::files;
 use crate::session::Session;
-use crate::view::{Cell, Table, outln};
+use crate::view::{Cell, Table};
 
 /// Maximum number of accounts requested from a server.
 const ACCOUNTS_MAX: u32 = 100_000;
@@ -298,7 +298,9 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
     }
     if args.is_on("csv") {
-        return Ok(outln!(session, "{}", table.delimited(',').trim_end())?);
+        return Ok(session
+            .out
+            .line(format_args!("{}", table.delimited(',').trim_end()))?);
     }
     if responses.is_empty() {
         bail!("no server responses were found");

@@ -12,7 +12,7 @@ use super::{accounts, connections, list};
 use crate::input::values::{now, to_f64, truncate};
 use crate::session::{Session, sleep};
 use crate::view::output::{clear, terminal_size};
-use crate::view::{Cell, Table, human, outln, plot};
+use crate::view::{Cell, Table, human, plot};
 
 fn number(value: &Value) -> u64 {
     value
@@ -89,11 +89,10 @@ async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String
                 .collect(),
         ));
     }
-    Ok(outln!(
-        session,
+    Ok(session.out.line(format_args!(
         "{}",
         plot::bars(title, &data, (terminal_size().0 / 2).min(60), show)
-    )?)
+    ))?)
 }
 
 async fn jetstream(session: &Session) -> anyhow::Result<()> {

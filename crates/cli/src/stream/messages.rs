@@ -52,7 +52,9 @@ pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
     )?;
     let headers = payload::headers(message.as_received(&stream).headers.into_iter());
     if !headers.is_empty() {
-        outln!(session, "Headers:\n  {}\n", headers.join("\n  "))?;
+        session
+            .out
+            .line(format_args!("Headers:\n  {}\n", headers.join("\n  ")))?;
     }
     payload::print(session, &message.payload, subject, &stream).await
 }

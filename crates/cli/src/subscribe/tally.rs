@@ -12,7 +12,7 @@ use super::matches;
 use crate::input::values::to_f64;
 use crate::session::Session;
 use crate::view::output::{clear, terminal_size};
-use crate::view::{Cell, Table, outln, plot};
+use crate::view::{Cell, Table, plot};
 
 /// Maximum number of subjects counted separately; the rest are combined.
 const SUBJECTS_MAX: usize = 100_000;
@@ -66,11 +66,10 @@ pub(super) async fn run(
                 let (width, height) = terminal_size();
                 let height = (height / subjects.len()).saturating_sub(4).max(3);
                 let title = format!("{subject} / second");
-                outln!(
-                    session,
+                session.out.line(format_args!(
                     "{}",
                     plot::line(&title, line, width.saturating_sub(12), height)
-                )?;
+                ))?;
             }
         } else {
             session.out.table(&table(session, &counts)?)?;

@@ -16,9 +16,11 @@ use serde_json::Value;
 use super::table::Style;
 use super::{Sheet, Styled, Table};
 
-/// Writes a line to standard output.
+/// Writes a line to standard output. Its arguments cannot add lines; [`Output::line`] is for those that should.
 macro_rules! outln {
-    ($session:expr, $($text:tt)*) => { $session.out.line(format_args!($($text)*)) };
+    ($session:expr, $template:literal $($arguments:tt)*) => {
+        $session.out.filled($template, format_args!($template $($arguments)*))
+    };
 }
 pub(crate) use outln;
 
@@ -53,6 +55,16 @@ impl Output {
     /// Prints `text`, which may have several lines, and a line feed.
     pub(crate) fn line(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
         self.styled(Styled::new(text).push('\n'))
+    }
+
+    /// Prints `text`, which is `template` with its arguments. If they have added a line feed, it becomes one line.
+    pub(crate) fn filled(&self, template: &str, text: fmt::Arguments<'_>) -> io::Result<()> {
+        let (text, line_feeds) = (text.to_string(), |text: &str| text.matches('\n').count());
+        if line_feeds(&text) > line_feeds(template) {
+            self.item(&text)
+        } else {
+            self.line(format_args!("{text}"))
+        }
     }
 
     /// Prints an entry of a list on exactly one line.

@@ -117,3 +117,13 @@ fn only_the_output_module_writes_to_the_terminal() {
         }
     }
 }
+
+#[test]
+fn a_name_cannot_add_a_line() {
+    let server = hostile_server();
+    let name = "a\nRemoved O > payroll";
+    let tool = |args: &[&str]| crate::tool::said(crate::tool::command(&server, args));
+    assert_eq!(tool(&["object", "put", "O", "--name", name, "/dev/null"]).code, 0);
+    let said = tool(&["object", "del", "O", name, "-f"]);
+    assert!(said.out.starts_with("Removed O > a\\nRemoved"), "{said:?}");
+}

@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::files;
 use crate::input::values::{now, to_f64};
 use crate::session::Session;
-use crate::view::{human, outln};
+use crate::view::human;
 use outcome::{Metric, Outcome};
 
 /// A duration threshold in seconds; 0 if unset.
@@ -82,7 +82,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         // Public: a collector that runs as another user reads it, and it has no messages or secrets.
         Some(file) => std::fs::write(file, text + "\n").with_context(|| file.to_owned())?,
         None if format.eq_ignore_ascii_case("json") => session.out.json_text(text.trim_end())?,
-        None => outln!(session, "{}", text.trim_end())?,
+        None => session.out.line(format_args!("{}", text.trim_end()))?,
     }
     Ok(code.into())
 }

@@ -93,7 +93,9 @@ pub(crate) fn check_complete(stored: Option<&Metadata>, config: &ConsumerConfig)
         ConsumerSettings::stored(&changed),
         ConsumerSettings::effective(config),
     );
-    let problem = if own.check(config).is_err() {
+    // The stream names what is invalid in itself, which would look missing here.
+    let is_invalid = Asset::Consumer.check(stored, &config.metadata).is_err();
+    let problem = if is_invalid || own.check(config).is_err() {
         return Ok(());
     } else if own.on_dead_letter == Some(OnDeadLetter::Block)
         && (all.order_by.is_none() || all.dead_letter.is_none())

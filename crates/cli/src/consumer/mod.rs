@@ -212,7 +212,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     let mut old = current["config"].clone();
     fields::strip_server_metadata(&mut old);
     let mut new = match args.non_empty("config") {
-        Some(file) => fields::from_file(file)?,
+        Some(file) => natterjack_changes::with_kept_settings(&old, &fields::from_file(file)?),
         None if args.is_on("interactive") => crate::input::edit::json(&old)?,
         None => old.clone(),
     };

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use anyhow::{bail, ensure};
 use futures_util::future::try_join;
 use natterjack_jsapi::extensions::incoming::{FillMessage, Span};
-use natterjack_jsapi::stream::{StreamInfo, StreamState};
+use natterjack_jsapi::stream::{Retention, StreamInfo, StreamState};
 
 use super::inventory::{self, Inventory, describe, difference, gaps, messages_min, overlap};
 use super::reader::{Reader, next_message, size_of};
@@ -77,6 +77,9 @@ impl<'a> Transfer<'a> {
             return Ok(false);
         };
         let state = &self.original.state;
+        if self.is_gapless() && self.writer.state.messages < state.messages {
+            self.inventory().await?;
+        }
         let rest = gaps([].into_iter(), read, state.last_seq);
         if self.are_gone(&rest, &mut None).await? {
             self.writer.set_range(state).await?;
@@ -113,8 +116,38 @@ impl<'a> Transfer<'a> {
             Some(later) if later.last_seq < state.last_seq => {
                 Err(Temporary(format!("stream {name} has gone back on the old side")).into())
             }
-            later => Ok(later),
+            Some(later) => self.check_none_dropped(&later).map(|()| Some(later)),
+            None => Ok(None),
         }
+    }
+
+    /// Whether the original had no gap when the pass began, and makes none by itself.
+    fn is_gapless(&self) -> bool {
+        let config = &self.original.config;
+        let removes_any = config.retention != Retention::Limits
+            || config.max_msgs_per_subject > 0
+            || config.allow_rollup_hdrs
+            || config.allow_msg_ttl;
+        self.original.state.num_deleted == 0 && !removes_any
+    }
+
+    /// Fails if a run of messages has vanished from a gapless original. When a read meets a truncated block, nats-server
+    /// deletes the rest of that block, and does not report it as lost.
+    fn check_none_dropped(&self, later: &Inventory) -> anyhow::Result<()> {
+        let Some(first) = later.held.first().filter(|_| self.is_gapless()) else {
+            return Ok(());
+        };
+        let last = self.original.state.last_seq;
+        let mut dropped = difference(&[Span::new(first.first, u64::MAX)], &later.held, last);
+        dropped.retain(|span| span.first < span.last);
+        ensure!(
+            dropped.is_empty(),
+            "{} has dropped {} while it was read, as it does with a damaged file. Look into its log: if they were \
+             deleted on purpose, run the command again, which also removes them from the copy",
+            self.old.label,
+            describe(&dropped)
+        );
+        Ok(())
     }
 
     /// Fails unless the old side can read the first of the `missing` messages, which it has by its inventory.

@@ -107,3 +107,32 @@ fn an_old_value_does_not_make_up_for_a_corrupt_new_one() -> Outcome {
         assert_refused(&old, &new, &["--cutover", "-f"]).await
     })
 }
+
+#[test]
+#[ignore = "needs nats-server"]
+fn messages_that_a_read_makes_the_old_side_drop_are_no_deletions() -> Outcome {
+    run_within(LIMIT, async {
+        for is_copied in [false, true] {
+            let (mut old, new) = sides(Some(nats_server()?), "").await?;
+            let client = old.client().await?;
+            let config = json!({"name": "S", "subjects": ["s.*"], "max_bytes": 120_000});
+            create(&client, config).await?;
+            for _ in 1..=MESSAGES {
+                publish(&client, "s.a", "first").await?;
+            }
+            if is_copied {
+                migrate(old.url(), new.url(), &[]).await?;
+            }
+            let block = uncached(&mut old, 2).await?;
+            std::fs::write(&block, &std::fs::read(&block)?[..10_000])?;
+            let done = end(start(old.url(), new.url(), &["--verify", "--cutover", "-f"])?).await?;
+            assert!(
+                !done.status.success() && done.stderr.contains("has dropped"),
+                "{done:?}"
+            );
+            let kept = &info(&new.client().await?, "S").await?["state"]["messages"];
+            assert_eq!(*kept == MESSAGES, is_copied);
+        }
+        Ok(())
+    })
+}

@@ -22,7 +22,7 @@ pub enum DirectoryError {
     #[error("storage directory {} holds an import that has not finished: run the import again", .0.display())]
     UnfinishedImport(PathBuf),
     #[error(
-        "storage directory {} has streams of nats-server that are not imported. {reason}. To start without them, add \
+        "storage directory {} has streams of nats-server that are not imported. {reason}. To start without importing them, add \
          --skip to the command. Run as the server's user: {command}",
         .path.display()
     )]

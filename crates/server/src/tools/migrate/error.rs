@@ -20,6 +20,8 @@ pub(super) enum MigrateError {
     NoStreams(PathBuf, &'static str),
     #[error("{} is in use by a server: stop it first", .0.display())]
     Locked(PathBuf),
+    #[error("{} belongs to user {}: run this as the user that runs the server, and let that user own it", .0.display(), .1)]
+    OtherOwner(PathBuf, u32),
     #[error("{} is in use by process {}: stop it first", .0.display(), .1)]
     InUse(PathBuf, u32),
     /// Holds the report of the first stream that is missing from the catalog.

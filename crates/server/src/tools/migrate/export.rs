@@ -164,8 +164,7 @@ impl<'a> Export<'a> {
             }
         }
         for why in found.unreadable {
-            self.report.line("A replica");
-            self.report.damage(format_args!("is left out: {why}"));
+            self.report.left_out("A replica", why);
         }
         for (account, name) in found.remote {
             let title = display_name(&account, &name);
@@ -190,8 +189,7 @@ impl<'a> Export<'a> {
         let written = match written.map_err(io::Error::other).flatten() {
             Ok(written) => written,
             Err(error) => {
-                self.report.line(title);
-                self.report.damage(format_args!("is left out: {error}"));
+                self.report.left_out(&title, error);
                 return false;
             }
         };

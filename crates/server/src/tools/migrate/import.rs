@@ -3,6 +3,7 @@
 //! [unfinished]. An import into the directory that it reads also keeps the list of [imported] streams.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -91,6 +92,11 @@ pub(super) async fn run(
     }
     if fsck::is_in_use(&store) {
         return Err(MigrateError::Locked(store));
+    }
+    // Root's files would be closed to the server.
+    let owner = store.metadata().map_or(0, |found| found.uid());
+    if import.mode != Mode::AllOrNothing && owner != 0 && rustix::process::geteuid().is_root() {
+        return Err(MigrateError::OtherOwner(store, owner));
     }
     if import.mode == Mode::Skip && !unfinished::is_marked(&store) {
         imported::add(&store, imported::scan(&store)?)?;
@@ -342,8 +348,7 @@ fn plan_import(
     let mut meta = match &found.meta {
         Ok(meta) => meta.clone(),
         Err(why) => {
-            report.line(&title);
-            report.damage(format_args!("is left out: {why}"));
+            report.left_out(&title, why);
             return Ok(None);
         }
     };
@@ -492,8 +497,7 @@ async fn import_stream(
             let unreadable = read.err().filter(|why| why != REFUSED);
             report.is_unfinished |= unreadable.is_none();
             let why = unreadable.or_else(|| imported.err().map(|error| error.to_string()));
-            report.line(title);
-            report.damage(format_args!("is left out: {}", why.as_deref().unwrap_or(REFUSED)));
+            report.left_out(&title, why.as_deref().unwrap_or(REFUSED));
             return None;
         }
     };

@@ -46,6 +46,18 @@ impl Report {
         }
     }
 
+    /// Reports that the stream `title` is left out.
+    pub(super) fn left_out(&mut self, title: &str, why: impl Display) {
+        match self.output {
+            Output::Terminal => {
+                self.line(title);
+                self.damage(format_args!("is left out: {why}"));
+            }
+            // A line of the log must make sense alone, and the first one ends up in the error.
+            Output::Log { .. } => self.damage(format_args!("{title} is left out: {why}")),
+        }
+    }
+
     /// Adds a line about missing data, which sets the exit status to [`DAMAGED`](super::DAMAGED).
     pub(super) fn damage(&mut self, line: impl Display) {
         self.first_damage.get_or_insert_with(|| line.to_string());

@@ -49,8 +49,9 @@ enum Obstacle {
     #[error("They are from a member of a cluster, and may lack what only the other members have")]
     MemberFiles,
     #[error(
-        "nats-server has changed stream {0:?} since the import. The command below imports that again, and sets this server's \
-         copy aside"
+        "nats-server has changed stream {0:?} since the import, perhaps only by expiring messages. Choose the copy to \
+         serve: the command below imports nats-server's again, and sets this server's aside with all that was published \
+         to it since; with --skip it keeps this server's"
     )]
     Changed(String),
     #[error(

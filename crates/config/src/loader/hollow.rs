@@ -104,8 +104,15 @@ pub(crate) fn check(
     }
     protections.add_file(file, tree.is_empty(), first_of(tree.keys(), &PROTECTIVE_KEYS));
     let leafnodes = entry(tree, &["leafnodes", "leaf"]).and_then(Value::as_map);
-    for (port, block) in [(Port::Client, Some(tree)), (Port::LeafNode, leafnodes)] {
-        let users = block.and_then(|block| entry(entry(block, &["authorization"])?.as_map()?, &["users"]));
+    let logins = [(Port::Client, Some(tree)), (Port::LeafNode, leafnodes)]
+        .map(|(port, block)| (port, block.and_then(|block| entry(block, &["authorization"]))));
+    let accounts = entry(tree, &["accounts"]).and_then(Value::as_map);
+    let accounts = accounts.into_iter().flat_map(BTreeMap::values);
+    for (port, block) in logins
+        .into_iter()
+        .chain(accounts.map(|account| (Port::Client, Some(account))))
+    {
+        let users = block.and_then(|block| entry(block.as_map()?, &["users"]));
         if let Some(users) = users.filter(|users| users.as_list().is_some_and(<[Value]>::is_empty)) {
             protections.expect_login(port, format!("{}: the list of users is empty", position(users)));
         }

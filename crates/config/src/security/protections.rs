@@ -298,6 +298,7 @@ mod tests {
             ("authorization { users: [] }", "client"),
             ("authorization { password: b }", "client"),
             ("accounts { … }", "client"),
+            ("accounts { A { users: [] } }", "client"),
             ("leafnodes { port: 1, authorization { users: [] } }", "leaf node"),
             ("mqtt { port: 1, authorization { password: b } }", "MQTT"),
         ] {

@@ -54,7 +54,7 @@ const WORDING: &[(&str, &str, &str)] = &[
     ("CONSUMER.RESET", "Consumer", "reset"),
 ];
 
-/// A longer body is a configuration, which is left out of the line.
+/// How much of a request's body a line shows.
 const BODY_BYTES_MAX: usize = 256;
 
 /// What follows `call` in `suffix`, if that is a subject of this call.
@@ -88,8 +88,16 @@ impl Action {
         });
         let (object, verb) =
             worded.unwrap_or_else(|| (format!("The call {suffix} in account '{account}'"), "carried out"));
-        let is_shown = body.len() <= BODY_BYTES_MAX && !is_call(&"STREAM.UPDATE");
-        let body = String::from_utf8_lossy(if is_shown { body.trim_ascii() } else { &[] }).into_owned();
+        // An update has the whole configuration, whose beginning says nothing about the change.
+        let body = if is_call(&"STREAM.UPDATE") {
+            &[]
+        } else {
+            body.trim_ascii()
+        };
+        let body = match body.split_at_checked(BODY_BYTES_MAX) {
+            Some((shown, [_, ..])) => format!("{}…", String::from_utf8_lossy(shown)),
+            _ => String::from_utf8_lossy(body).into_owned(),
+        };
         Some(Self { object, verb, body })
     }
 
@@ -253,6 +261,8 @@ mod tests {
             line("STREAM.PURGE.S", r#"{"keep":1}"#).unwrap(),
             r#"Stream 'A > S' was purged by user "anna" of account "A" at 192.0.2.1 (connection 7 to n1, named "a\") by"): {"keep":1}"#
         );
+        let long = format!(r#"{{"filter":"{}"}}"#, "a".repeat(300));
+        assert!(line("STREAM.PURGE.S", &long).unwrap().ends_with("aaa…"));
         let line = line("CONSUMER.DELETE.S.c", "").unwrap();
         assert!(line.starts_with("Consumer 'A > S > c' was deleted by"), "{line}");
     }

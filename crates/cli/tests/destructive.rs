@@ -187,6 +187,7 @@ fn losses_are_counted_and_need_force() {
         "obj del O '' -f",
         "str purge S --keep=-1 -f",
         "str purge S --seq=-1 -f",
+        "str purge S --seq 0 -f",
     ] {
         fails(&server, line);
     }

@@ -71,8 +71,8 @@ pub fn duration(text: &str) -> Result<i64, UnitError> {
         let (number, tail) = split_number(rest, UnitError::NotDuration)?;
         let (unit, tail) = tail.split_at(tail.find(is_part_of_number).unwrap_or(tail.len()));
         let nanos = nanos_of(unit).ok_or(UnitError::NotDuration)?;
-        // Go prints seconds and their parts with three decimals.
-        if number.may_be_thousands && nanos > SECOND {
+        // Go prints seconds and their parts with up to three decimals, but never with three zeros.
+        if number.may_be_thousands && (nanos > SECOND || number.fraction == "000") {
             return Err(UnitError::Ambiguous);
         }
         total = total
@@ -237,7 +237,7 @@ mod tests {
             assert_eq!(duration(text), Ok(hours * 3_600_000_000_000), "{text}");
         }
         assert_eq!(duration("1m2.345s"), Ok(62_345_000_000));
-        for text in ["1,5h", "1.000h", "1,500s"] {
+        for text in ["1,5h", "1.000h", "1,500s", "100.000s"] {
             assert_eq!(duration(text), Err(UnitError::Ambiguous), "{text}");
         }
         for text in ["", "5", "h", "1x", "1h 2"] {

@@ -285,6 +285,11 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
             request[key] = number.into();
         }
     }
+    if request["seq"] == 0 {
+        bail!(
+            "no message precedes --seq 0, and the server would purge them all; leave it out if that is meant"
+        );
+    }
     let mut what = format!("purge stream {name}");
     if let Some(subject) = args.text("subject") {
         // An unset shell variable must not widen the purge to all messages.

@@ -153,7 +153,8 @@ async fn create_or_update(
     action: &str,
 ) -> anyhow::Result<Value> {
     let mut call = format!("CONSUMER.CREATE.{}", validate_name(stream)?);
-    if let Some(name) = config["name"].as_str().filter(|name| !name.is_empty()) {
+    let named = |key: &str| config[key].as_str().filter(|name| !name.is_empty());
+    if let Some(name) = named("name").or_else(|| named("durable_name")) {
         call = format!("{call}.{}", validate_name(name)?);
         if let Some(filter) = config["filter_subject"]
             .as_str()

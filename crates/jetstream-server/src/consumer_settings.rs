@@ -8,7 +8,7 @@ use std::time::Duration;
 use natterjack_cluster::{LEVEL_CONSUMER_SETTINGS, LEVEL_UNITS, LEVEL_WORKERS};
 use natterjack_jetstream::ConsumerView;
 use natterjack_jsapi::consumer::ConsumerConfig;
-use natterjack_jsapi::extensions::metadata::{Metadata, first_in_newer_notation, is_changed, is_off};
+use natterjack_jsapi::extensions::metadata::{Asset, Metadata, first_in_newer_notation, is_changed, is_off};
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, POLICY_PREFIX, PREFIX};
 use natterjack_jsapi::extensions::{
     DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT, ORDER_BY, OnDeadLetter,

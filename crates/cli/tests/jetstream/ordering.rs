@@ -59,6 +59,14 @@ fn settings_are_set_kept_and_removed() {
         assert_has(&ok(&server, line), &all);
         assert_eq!(run(&server, "con info S C").err, "");
     }
+    let (mut config, file) = (
+        json(&server, "con info S C --json")["config"].take(),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    (config["metadata"], config["description"]) = (serde_json::json!({"team": "a"}), "edited".into());
+    std::fs::write(&file, config.to_string()).unwrap();
+    let from_file = format!("con edit S C --config {}", file.path().display());
+    assert_has(&ok(&server, &from_file), &all);
     let edited = ok(&server, "con edit S C --order-by subject --no-dead-letter");
     assert_has(
         &edited,

@@ -6,9 +6,12 @@ use super::*;
 use crate::api::{self, Answer};
 use crate::snapshot::Snapshot;
 
+/// Makes the name of a kind of thing.
+type Namer<'a> = &'a dyn Fn(&str) -> String;
+
 /// The report of `server`, in which every name has the form `<server>-<account>-<kind>`.
 fn report(server: &str, cluster: &str, links: &Value) -> Report {
-    let each = |make: &dyn Fn(&str, &dyn Fn(&str) -> String) -> Value| {
+    let each = |make: &dyn Fn(&str, Namer<'_>) -> Value| {
         ["A", "B", "$G"].map(|account| make(account, &|kind| format!("{server}-{account}-{kind}")))
     };
     let clients = each(

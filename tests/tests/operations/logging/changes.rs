@@ -111,6 +111,16 @@ fn a_cluster_logs_who_made_each_change_through_any_server() -> Outcome {
     run(async { each_change_is_logged_once(&cluster(3, ACCOUNTS).await?).await })
 }
 
+/// The next audit event of the API call `subject`.
+async fn event_of(events: &mut async_nats::Subscriber, subject: &str) -> Outcome<Value> {
+    loop {
+        let event: Value = serde_json::from_slice(&events.next().await.ok_or("closed")?.payload)?;
+        if event["subject"] == format!("$JS.API.{subject}") {
+            return Ok(event);
+        }
+    }
+}
+
 #[test]
 fn audit_events_name_the_client_of_any_server() -> Outcome {
     run(async {
@@ -122,14 +132,7 @@ fn audit_events_name_the_client_of_any_server() -> Outcome {
             // The subscription reaches the other servers before this request, over the same routes.
             let subject = format!("STREAM.CREATE.S{number}");
             must(&client, &subject, &format!(r#"{{"name":"S{number}"}}"#)).await?;
-            let event = within("the audit event", SOON, async {
-                loop {
-                    let event: Value = serde_json::from_slice(&events.next().await.ok_or("closed")?.payload)?;
-                    if event["subject"] == format!("$JS.API.{subject}") {
-                        return Ok(event);
-                    }
-                }
-            });
+            let event = within("the audit event", SOON, event_of(&mut events, &subject));
             let client = &event.await?["client"];
             let named =
                 ["user", "host", "name", "server"].map(|key| client[key].as_str().unwrap_or_default());

@@ -5,15 +5,14 @@
 //! holds the id of its last user, so that servers find their own streams again in whichever order they restart.
 //! Anybody can create these names first, so a directory of another user is refused.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use natterjack_config::Options;
 use natterjack_subject::names::name_hash;
 
-use super::{DirectoryError, LOCK_FILE, privacy};
+use super::lock::LOCK_FILE;
+use super::{DirectoryError, StoreLock, privacy};
 
 /// Maximum number of directories for servers with the same id, such as those that choose a free port.
 const SAME_ID_MAX: u32 = 1024;
@@ -22,8 +21,8 @@ const SAME_ID_MAX: u32 = 1024;
 pub(crate) fn open<T>(
     temp: &Path,
     options: &Options,
-    open: impl Fn(&Path) -> Result<(File, T), DirectoryError>,
-) -> Result<(PathBuf, File, T), DirectoryError> {
+    open: impl Fn(&Path) -> Result<(StoreLock, T), DirectoryError>,
+) -> Result<(PathBuf, StoreLock, T), DirectoryError> {
     let id = server_id(options);
     let folder = |name: &str| temp.join(name).join("jetstream");
     let (shared, own) = (folder("nats"), folder(&format!("nats-{id}")));
@@ -33,7 +32,7 @@ pub(crate) fn open<T>(
     let numbered = (2..=SAME_ID_MAX).map(|number| folder(&format!("nats-{id}-{number}")));
     for candidate in first.into_iter().chain([own]).chain(numbered) {
         check_owner(&candidate)?;
-        let (mut lock, opened) = match open(&candidate) {
+        let (lock, opened) = match open(&candidate) {
             Err(DirectoryError::InUse(_)) => continue,
             result => result?,
         };
@@ -42,7 +41,7 @@ pub(crate) fn open<T>(
         privacy::close_own_folder(candidate.parent().unwrap_or(&candidate), &candidate);
         if candidate == shared {
             // Without the id, the order of the next starts decides.
-            let _best_effort = lock.set_len(0).and_then(|()| lock.write_all(id.as_bytes()));
+            let _best_effort = lock.write(&id);
         } else {
             tracing::warn!(
                 "The default storage directory {} belongs to another server, so this one uses {}: set store_dir to choose one",

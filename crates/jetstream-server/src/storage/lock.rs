@@ -1,7 +1,8 @@
 //! Keeps a second process out of a store.
 
 use std::fs::{File, TryLockError};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use natterjack_files::private;
@@ -14,7 +15,8 @@ pub(super) const LOCK_FILE: &str = "LOCK";
 /// but NFS cannot lock a directory, and earlier versions look only at the file.
 #[derive(Debug)]
 pub struct StoreLock {
-    _held: [Option<File>; 2],
+    file: Option<File>,
+    _folder: Option<File>,
 }
 
 fn is_taken(file: Option<&File>) -> bool {
@@ -51,9 +53,19 @@ impl StoreLock {
     }
 
     fn with_folder(file: Option<File>, folder: &Path) -> Option<Self> {
-        let held = [file, File::open(folder).ok()];
-        let is_free = !held.iter().any(|file| is_taken(file.as_ref()));
-        is_free.then_some(Self { _held: held })
+        let folder = File::open(folder).ok();
+        let is_free = !is_taken(file.as_ref()) && !is_taken(folder.as_ref());
+        is_free.then_some(Self {
+            file,
+            _folder: folder,
+        })
+    }
+
+    /// Replaces the content of the file.
+    pub(super) fn write(&self, text: &str) -> io::Result<()> {
+        let file = self.file.as_ref().ok_or(ErrorKind::NotFound)?;
+        file.set_len(0)?;
+        file.write_all_at(text.as_bytes(), 0)
     }
 }
 

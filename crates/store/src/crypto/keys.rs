@@ -221,7 +221,7 @@ mod tests {
 
     fn made() -> (SimDisk, [u8; KEY_BYTES]) {
         let disk = SimDisk::default();
-        crate::disk::make_dir(&disk, Path::new(ROOT)).unwrap();
+        make_dir(&disk, Path::new(ROOT)).unwrap();
         assert_eq!(try_open(&disk, None), Ok(None));
         let secret = try_open(&disk, Some(&with("one", None, Cipher::default())));
         (disk, secret.unwrap().unwrap())

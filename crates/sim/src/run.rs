@@ -246,7 +246,7 @@ fn start_clients(world: &World, publishers: Range<u64>, duration: Duration) -> A
             world.checks().messages.lock().record_purge(spec.id, u64::MAX);
         }
         if spec.is_ordered {
-            world.checks().order.lock().watch(spec.id);
+            world.checks().order.lock().watch(spec.id, spec.expires);
         }
         for (number, name) in (0..).zip(spec.consumers()) {
             let delay = (name == LATE).then(|| duration * u32::try_from(50 + random(70)).unwrap_or(0) / 100);

@@ -1,7 +1,10 @@
 //! An ordered consumer delivers the messages of a key in stream order, each after the one before it is settled, and does
-//! not go back after a failover. Only terminated messages become dead letters. Source: `crates/server/docs/ordering.md`.
+//! not go back after a failover. Only terminated and expired messages become dead letters. Source:
+//! `crates/server/docs/ordering.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_jsapi::extensions::dead_letter::{REASON_EXPIRED, REASON_TERMINATED};
 
 use super::deliveries::Progress;
 use super::{CheckResult, Checks};
@@ -17,6 +20,8 @@ struct Key {
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     streams: BTreeSet<u64>,
+    /// The streams with `max_age`.
+    expiring: BTreeSet<u64>,
     /// By stream, consumer and subject.
     keys: BTreeMap<(u64, String, Vec<u8>), Key>,
     terminated: BTreeSet<(u64, String, u64)>,
@@ -24,20 +29,26 @@ pub(crate) struct Order {
 
 impl Order {
     /// Starts checking the consumers of `stream`.
-    pub(crate) fn watch(&mut self, stream: u64) {
+    pub(crate) fn watch(&mut self, stream: u64, expires: bool) {
         self.streams.insert(stream);
+        self.expiring.extend(expires.then_some(stream));
     }
 
     pub(crate) fn terminated(&mut self, stream: u64, name: &str, seq: u64) {
         self.terminated.insert((stream, name.to_owned(), seq));
     }
 
-    pub(crate) fn dead_letter(&self, stream: u64, name: &str, seq: u64) -> CheckResult {
-        if self.terminated.contains(&(stream, name.to_owned(), seq)) {
+    pub(crate) fn dead_letter(&self, stream: u64, name: &str, seq: u64, reason: &str) -> CheckResult {
+        let is_due = match reason {
+            REASON_TERMINATED => self.terminated.contains(&(stream, name.to_owned(), seq)),
+            REASON_EXPIRED => self.expiring.contains(&stream),
+            _ => false,
+        };
+        if is_due {
             return Ok(());
         }
         Err(format!(
-            "stream {stream}: consumer {name} makes {seq} a dead letter without a term"
+            "stream {stream}: consumer {name} makes {seq} a dead letter with the false reason {reason:?}"
         ))
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use natterjack_jetstream::{Delivery, Effects, SendResult};
 use natterjack_jsapi::ack::AckSubject;
-use natterjack_jsapi::extensions::dead_letter::CONSUMER;
+use natterjack_jsapi::extensions::dead_letter::{CONSUMER, REASON};
 
 use crate::checks::Checks;
 use crate::checks::deliveries::Progress;
@@ -110,11 +110,17 @@ impl Effects for Outbox {
         _payload: &[u8],
     ) -> SendResult {
         let headers = text(headers);
-        let name = headers
-            .lines()
-            .find_map(|line| line.strip_prefix(CONSUMER)?.strip_prefix(": "));
-        let name = name.unwrap_or_default();
-        let expected = self.checks.order.lock().dead_letter(self.stream, name, seq);
+        let [name, reason] = [CONSUMER, REASON].map(|key| {
+            let value = headers
+                .lines()
+                .find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
+            value.unwrap_or_default()
+        });
+        let expected = self
+            .checks
+            .order
+            .lock()
+            .dead_letter(self.stream, name, seq, reason);
         self.checks.record_for_stream(self.stream, expected);
         let fate = random(100);
         if fate < 5 {

@@ -59,14 +59,6 @@ fn settings_are_set_kept_and_removed() {
         assert_has(&ok(&server, line), &all);
         assert_eq!(run(&server, "con info S C").err, "");
     }
-    let (mut config, file) = (
-        json(&server, "con info S C --json")["config"].take(),
-        tempfile::NamedTempFile::new().unwrap(),
-    );
-    (config["metadata"], config["description"]) = (serde_json::json!({"team": "a"}), "edited".into());
-    std::fs::write(&file, config.to_string()).unwrap();
-    let from_file = format!("con edit S C --config {}", file.path().display());
-    assert_has(&ok(&server, &from_file), &all);
     let edited = ok(&server, "con edit S C --order-by subject --no-dead-letter");
     assert_has(
         &edited,
@@ -94,7 +86,7 @@ fn settings_are_set_kept_and_removed() {
 }
 
 #[test]
-fn a_configuration_file_removes_the_settings_that_it_lacks() {
+fn a_configuration_file_removes_a_setting_only_with_none() {
     let server = with_dead_letters("--storage file");
     ok(
         &server,
@@ -107,11 +99,16 @@ fn a_configuration_file_removes_the_settings_that_it_lacks() {
     );
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("consumer.json");
-    std::fs::write(&file, r#"{"ack_policy":"explicit"}"#).unwrap();
-    let edited = ok(
-        &server,
-        &format!("con edit S C --config {} --force", file.display()),
-    );
+    let edit = |metadata: &str| {
+        let config = format!(r#"{{"ack_policy":"explicit","metadata":{{{metadata}}}}}"#);
+        std::fs::write(&file, config).unwrap();
+        ok(
+            &server,
+            &format!("con edit S C --config {} --force", file.display()),
+        )
+    };
+    assert_has(&edit(""), &["Dead Letter Subject: dead"]);
+    let edited = edit(r#""natterjack.dead_letter":"none""#);
     assert_has(&edited, &["+ dead_letter: \"none\""]);
     assert!(json(&server, "con explain S C --json --state")["dead_letters"].is_null());
 }

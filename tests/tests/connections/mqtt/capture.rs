@@ -322,37 +322,48 @@ fn messages_and_wills_wait_for_a_stream_that_is_offline() -> Outcome {
     })
 }
 
+/// Publishes as early as possible, without waiting for CONNACK. Returns the reason code of PUBACK.
+async fn offer_at_once(at: &str, id: &str) -> Outcome<u8> {
+    let mut meter = Client::open(at).await?;
+    let connect = [text("MQTT"), vec![5, 2, 0, 0, 0], text(id)];
+    meter.send(0x10, &connect.concat()).await?;
+    meter
+        .send(0x32, &[&text("tele/2")[..], &[0, 1, 0]].concat())
+        .await?;
+    meter.packet().await?;
+    match meter.packet().await? {
+        (0x40, body) => Ok(body.get(2).copied().unwrap_or(0)),
+        other => Err(format!("{other:?}").into()),
+    }
+}
+
 #[test]
 fn a_server_that_catches_up_acknowledges_nothing_for_a_stream_that_it_has_missed() -> Outcome {
     run_within(Duration::from_secs(180), async {
         let mut servers = cluster(3, CONFIG).await?;
         let nats = servers[0].client().await?;
         drop(join(&address(&servers[0]).await?, "first").await?);
-        servers[2].kill().await?;
-        let full = json!({"max_msgs": 1, "discard": "new", "num_replicas": 2});
+        let full = json!({"max_msgs": 1, "discard": "new", "num_replicas": 3});
         put_stream(&nats, "CREATE", full).await?;
         patient::publish(&nats, "tele.first", &[], "x".into()).await?;
-        servers[2].restart().await?;
-        let at = address(&servers[2]).await?;
-        let offer = async |id| {
-            let mut meter = Client::open(&at).await?;
-            // The message follows CONNECT without a wait, and so arrives as early as possible.
-            let connect = [text("MQTT"), vec![5, 2, 0, 0, 0], text(id)];
-            meter.send(0x10, &connect.concat()).await?;
-            meter
-                .send(0x32, &[&text("tele/2")[..], &[0, 1, 0]].concat())
-                .await?;
-            meter.packet().await?;
-            let (first, body) = meter.packet().await?;
-            Outcome::Ok((first == 0x40).then(|| body.get(2).copied()))
-        };
-        let answers = ["a", "b", "c"].map(|id| {
-            eventually("a PUBACK", READY, move || async move {
-                Ok(offer(id).await.ok().flatten())
+        // The devices race with the meta log, so they get several chances.
+        for round in 0..4 {
+            servers[2].kill().await?;
+            // After a longer outage, the meta leader takes longer to reach the server than its routes do.
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            servers[2].restart().await?;
+            let at = &address(&servers[2]).await?;
+            eventually("the routes", READY, async || {
+                let routes = servers[2].page("/routez").await?;
+                Ok(routes.contains("\"num_routes\": 8,").then_some(()))
             })
-        });
-        for code in futures_util::future::try_join_all(answers).await? {
-            assert_eq!(code, Some(QUOTA_EXCEEDED));
+            .await?;
+            let answer = async |device| {
+                let id = &format!("meter-{round}-{device}");
+                eventually("a PUBACK", READY, async || Ok(offer_at_once(at, id).await.ok())).await
+            };
+            let codes = futures_util::future::try_join_all((0..3).map(answer)).await?;
+            assert_eq!(codes, [QUOTA_EXCEEDED; 3]);
         }
         Ok(())
     })

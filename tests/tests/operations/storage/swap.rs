@@ -227,8 +227,8 @@ fn a_key_is_needed_and_later_writes_of_nats_server_are_noticed() -> Outcome {
     run_within(LIMIT, async {
         let store = tempfile::tempdir()?;
         let [right, wrong] = ["right", "wrong"].map(|key| format!("{}/{key}", store.path().display()));
-        // With a system account of its own, nats-server deletes the files beside its accounts' folders.
-        let accounts = "accounts { SYS {} }, system_account: SYS";
+        // With accounts, nats-server deletes the files beside their folders.
+        let accounts = "accounts { APP { jetstream: enabled, users: [{user: a}] } }, no_auth_user: a";
         std::fs::write(&right, format!("jetstream {{ key: right }}, {accounts}"))?;
         std::fs::write(&wrong, "jetstream { key: wrong }")?;
         let start = |executable| {
@@ -264,7 +264,7 @@ fn a_key_is_needed_and_later_writes_of_nats_server_are_noticed() -> Outcome {
         theirs.restart().await?;
         patient::fill(&theirs.jetstream().await?, "A", 4..=7).await?;
         theirs.terminate().await?;
-        succeeds(&refusal(store.path(), &["-c", &right], "has changed stream \"A\"").await?).await?;
+        succeeds(&refusal(store.path(), &["-c", &right], "has changed stream \"APP > A\"").await?).await?;
         ours.restart().await?;
         assert_eq!(counts(&ours).await?, json!({"A": 7, "B": 4}));
         Ok(())

@@ -258,6 +258,19 @@ async fn checkpoints_with_bitmaps_of_deleted_messages_open_whole() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn an_import_that_nats_server_has_started_on_opens_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let folder = stores().join("e4d4187e");
+    let server = open(&folder.join("imported.tar.xz")).await?;
+    let names = api(&server.client().await?, "STREAM.NAMES", "").await?;
+    assert_eq!(names["streams"], json!(["KEPT"]));
+    check_all(&server, &folder.join("imported.json")).await
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn offloaded_streams_open_whole_and_are_restored_from_their_objects() -> Outcome {
     if is_original().await? {
         return Ok(());

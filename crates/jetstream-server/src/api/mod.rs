@@ -168,15 +168,8 @@ impl Service for ApiService {
             return dispatcher.refuse(message, refusal);
         }
         let suffix = String::from_utf8_lossy(suffix).into_owned();
-        let (requester, account) = (dispatcher.requester_of(message), &self.account.account.name);
         let mut request = Request {
-            change: audit::Change::of_call(
-                &dispatcher.broker,
-                account,
-                &requester,
-                &suffix,
-                message.payload(),
-            ),
+            change: audit::Change::of_call(dispatcher, message, &self.account.account.name, &suffix),
             suffix,
             // A request without a reply subject is still executed.
             reply: message.reply.unwrap_or_default().to_vec(),
@@ -184,7 +177,7 @@ impl Service for ApiService {
             is_level_supported: has_api_level(message.headers()),
             stream_identity: stream_identity(message.headers()),
             copied_seq: copied_seq(message.headers()),
-            requester,
+            requester: dispatcher.requester_of(message),
             rights,
             origin_cluster: dispatcher.cluster_of(message),
             claim: None,

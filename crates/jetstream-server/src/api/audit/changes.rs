@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use natterjack_broker::broker::Broker;
+use natterjack_broker::router::dispatcher::Dispatcher;
+use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::requester::Requester;
 use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_jsapi::errors;
@@ -158,13 +160,17 @@ pub(in crate::api) struct Change {
 impl Change {
     /// Returns `None` if the call is not logged.
     pub(in crate::api) fn of_call(
-        broker: &Arc<Broker>,
+        dispatcher: &Dispatcher,
+        request: &Routed<'_>,
         account: &str,
-        requester: &Requester,
         suffix: &str,
-        body: &[u8],
     ) -> Option<Arc<Self>> {
-        Some(Self::new(broker, requester, Action::of(account, suffix, body)?))
+        let action = Action::of(account, suffix, request.payload())?;
+        Some(Self::new(
+            &dispatcher.broker,
+            &dispatcher.requester_of(request),
+            action,
+        ))
     }
 
     /// The update of `consumer`, which is named as `account > stream > name`. It is started already.
@@ -198,7 +204,7 @@ impl Change {
         self.is_started.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the request needs no line after all.
+    /// Suppresses the log line, for a request that was refused or has changed nothing worth logging.
     pub(in crate::api) fn dismiss(&self) {
         self.is_ended.store(true, Ordering::Relaxed);
     }

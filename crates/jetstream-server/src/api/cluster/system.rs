@@ -92,15 +92,8 @@ impl Service for SystemService {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let suffix = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
         let suffix = String::from_utf8_lossy(suffix).into_owned();
-        let (requester, account) = (dispatcher.requester_of(message), &dispatcher.account.name);
         let request = SystemRequest {
-            change: audit::Change::of_call(
-                &dispatcher.broker,
-                account,
-                &requester,
-                &suffix,
-                message.payload(),
-            ),
+            change: audit::Change::of_call(dispatcher, message, &dispatcher.account.name, &suffix),
             suffix,
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),

@@ -114,13 +114,11 @@ impl Cluster {
             .flat_map(|(_, state)| &self.latest(state).streams)
         {
             if !found.contains(key) && reported.insert(key) {
-                report.line(display_name(&key.0, &key.1));
-                report.damage(match assigned.stream.config.storage {
-                    Storage::Memory => {
-                        "is left out: it is a memory stream, which `natterjack migrate` can move"
-                    }
-                    Storage::File => "is left out: it is stored on other servers only",
-                });
+                let why = match assigned.stream.config.storage {
+                    Storage::Memory => "it is a memory stream, which `natterjack migrate` can move",
+                    Storage::File => "it is stored on other servers only",
+                };
+                report.left_out(&display_name(&key.0, &key.1), why);
             }
         }
     }

@@ -93,7 +93,7 @@ pub(crate) fn check_complete(stored: Option<&Metadata>, config: &ConsumerConfig)
         ConsumerSettings::stored(&changed),
         ConsumerSettings::effective(config),
     );
-    // The stream names what is invalid in itself, which would look missing here.
+    // An invalid value would be reported as missing here. The stream refuses it with the right error.
     let is_invalid = Asset::Consumer.check(stored, &config.metadata).is_err();
     let problem = if is_invalid || own.check(config).is_err() {
         return Ok(());

@@ -63,7 +63,7 @@ impl<'a> AckReply<'a> {
 /// is identified by its marker subscription, whose id also changes when the link to it is opened again.
 pub fn find(dispatcher: &mut Dispatcher, subject: &[u8]) -> Option<(Arc<str>, Option<u64>)> {
     let jetstream = dispatcher.broker.jetstream()?;
-    // Read first, since it only ever becomes true.
+    // Read before the lookup, or the server could catch up between a miss and this check.
     let is_certain = jetstream.knows_earlier_streams();
     let Some(stream) = jetstream.acknowledging_stream(&dispatcher.account.name, subject) else {
         return (!is_certain).then(|| (UNKNOWN_STREAM.into(), None));

@@ -117,7 +117,7 @@ impl<S: Socket> Connection<S> {
         self.confirm(&format!("CONNECT {}\r\n", request.connect())).await
     }
 
-    /// Subscribes to the responses to its requests.
+    /// Subscribes to the connection's inbox, on which the responses to its requests arrive.
     ///
     /// # Errors
     /// The user may not subscribe to its inbox.

@@ -29,7 +29,7 @@ fn remotes<'a>(report: &'a Report, kind: &'a str) -> impl Iterator<Item = &'a st
     links.map(|link| &*link.remote)
 }
 
-/// The servers that `report` has a leaf node connection with, in `account` and without permissions.
+/// The servers that `report` has a leaf node connection with, bound to `account` and not restricted by permissions.
 fn bound<'a>(report: &'a Report, account: &'a str) -> impl Iterator<Item = &'a str> {
     let carries = move |link: &&Link| link.is_unrestricted && link.account == account;
     report.links.iter().filter(carries).map(|link| &*link.remote)

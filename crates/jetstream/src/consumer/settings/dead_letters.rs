@@ -80,7 +80,7 @@ impl Consumer {
     ) -> Result<(), String> {
         let seq = self.state.original(sseq);
         let message = loaded.map_err(|_| format!("message {seq} is damaged"))?;
-        // The key of a message that was given up has gone on long ago.
+        // Blocking is too late for a message that was given up earlier: its key's later messages are delivered already.
         if !self.state.is_given_up(sseq) {
             self.block_key(seq, &message);
         }

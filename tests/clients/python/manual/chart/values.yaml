@@ -1,6 +1,6 @@
 container:
   image:
-    fullImageName: registry.example.com/natterjack:0.1.3
+    fullImageName: registry.example.com/natterjack:0.2.0
   resources:
     requests: { cpu: "2", memory: 4Gi }
     limits: { memory: 4Gi }

@@ -21,7 +21,7 @@ PAGES = [CHECKOUT / "README.md", CHECKOUT / "crates/cli/README.md", *sorted(DOCS
 
 # Pages mostly wait for their servers. The slowest start first.
 PAGES_AT_ONCE = 4
-SLOWEST = ("recovery.md", "upgrading.md", "importing.md", "backup.md")
+SLOWEST = ("recovery.md", "upgrading.md", "moving.md", "backup.md")
 
 
 def run_page(page: pathlib.Path) -> None:

@@ -5,7 +5,7 @@ import pathlib
 MAX_WORDS = 1200
 
 # Pages for looking things up, which may be longer. So may every `*-reference.md`.
-REFERENCE = {"configuration", "differences", "findings", "limits", "metrics", "reliability"}
+REFERENCE = {"changelog", "configuration", "differences", "findings", "limits", "metrics", "reliability"}
 
 
 def too_long(pages: list[pathlib.Path]) -> list[str]:

@@ -122,7 +122,7 @@ mod tests {
         let user = Permissions {
             publish: rules("a.>", "a.x"),
             subscribe: rules("b.>", "b.x"),
-            responses: None,
+            ..Permissions::default()
         };
         let verdict = |operation, subject: &str| authorize(Some(&user), operation, subject.as_bytes(), None);
         assert_eq!(verdict(Operation::Publish, "a.b"), Verdict::Allowed);

@@ -1,8 +1,11 @@
 //! User permissions. A subject is allowed if an allow entry covers it, or there is no allow list, and no deny entry
 //! matches it.
 
+mod grants;
+
 use natterjack_subject::{Filter, SubjectError};
 
+pub use self::grants::{GUARDED, GrantKind, Grants, StreamGrant};
 use crate::Verdict;
 use crate::access::{Action, Party, Request};
 
@@ -68,6 +71,8 @@ pub struct Permissions {
     pub subscribe: SubjectRules,
     /// Response permissions.
     pub responses: Option<ResponseRules>,
+    /// Grants for JetStream, and the private inbox. Set them with [`Self::with_grants`], which adds their deny rules.
+    pub grants: Grants,
 }
 
 /// Decision on a subscription.

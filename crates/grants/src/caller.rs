@@ -3,21 +3,13 @@
 use std::collections::BTreeMap;
 
 use natterjack_auth::Permissions;
+use natterjack_auth::permissions::{Grants, StreamGrant};
 use natterjack_subject::{is_subset, is_valid_subject};
 
-use crate::entries::{self, Entry};
 use crate::inbox;
 
 /// Consumers per stream of a user with grants, unless its `limits` say otherwise.
 const CONSUMERS_DEFAULT: u64 = 32;
-
-/// The grants for one stream.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct StreamGrant {
-    pub(crate) read: Vec<String>,
-    pub(crate) write: Vec<String>,
-    pub(crate) consumers: Vec<String>,
-}
 
 /// Whether `filter` is valid, and one of `granted` matches all that it matches.
 pub(crate) fn is_within(filter: &[u8], granted: &[String]) -> bool {
@@ -40,37 +32,19 @@ impl Caller {
     /// Returns `None` for a user that needs none of this crate's decisions.
     #[must_use]
     pub fn new(user: &str, permissions: Option<&Permissions>, consumers_max: Option<u64>) -> Option<Self> {
-        let mut entries = permissions.into_iter().flat_map(entries::of).peekable();
-        (entries.peek().is_some() || consumers_max.is_some())
-            .then(|| Self::from_entries(user.to_owned(), entries, consumers_max))
+        let grants = permissions.map(|own| own.grants.clone()).unwrap_or_default();
+        (grants.is_private() || consumers_max.is_some())
+            .then(|| Self::from_grants(user.to_owned(), grants, consumers_max))
     }
 
-    pub(crate) fn from_entries<'a>(
-        user: String,
-        entries: impl Iterator<Item = Entry<'a>>,
-        consumers_max: Option<u64>,
-    ) -> Self {
-        let (mut caller, mut is_private) = (Self::default(), false);
-        for entry in entries {
-            is_private = true;
-            match entry {
-                Entry::Inbox => {}
-                Entry::Only => _ = caller.grants.get_or_insert_default(),
-                Entry::Stream(stream) => _ = caller.grant_mut(stream),
-                Entry::Read(stream, filter) => caller.grant_mut(stream).read.push(filter.to_owned()),
-                Entry::Write(stream, filter) => caller.grant_mut(stream).write.push(filter.to_owned()),
-                Entry::Consumer(stream, name) => caller.grant_mut(stream).consumers.push(name.to_owned()),
-            }
+    pub(crate) fn from_grants(user: String, grants: Grants, consumers_max: Option<u64>) -> Self {
+        let has_grants = grants.streams.is_some();
+        Self {
+            inbox: grants.is_private().then(|| inbox::prefix(&user, has_grants)),
+            user,
+            grants: grants.streams,
+            consumers_max: consumers_max.or_else(|| has_grants.then_some(CONSUMERS_DEFAULT)),
         }
-        caller.consumers_max = consumers_max.or_else(|| caller.has_grants().then_some(CONSUMERS_DEFAULT));
-        caller.inbox = is_private.then(|| inbox::prefix(&user, caller.has_grants()));
-        caller.user = user;
-        caller
-    }
-
-    fn grant_mut(&mut self, stream: &str) -> &mut StreamGrant {
-        let grants = self.grants.get_or_insert_default();
-        grants.entry(stream.to_owned()).or_default()
     }
 
     pub(crate) fn grant(&self, stream: &str) -> Option<&StreamGrant> {

@@ -1,12 +1,12 @@
 //! Carries a [`Caller`] from the client's server to the one that answers its request.
 //!
-//! The value is a list of words: the user in base64, the limit on its consumers or `-`, and the [`Entry`]s that the request
+//! The value is a list of words: the user in base64, the limit on its consumers or `-`, and the grants that the request
 //! needs.
 
 use data_encoding::BASE64URL_NOPAD;
 
 use crate::Caller;
-use crate::entries::Entry;
+use crate::entries::{Entry, to_grants};
 use crate::subjects::{Call, Need};
 
 /// Name of the header.
@@ -49,7 +49,7 @@ impl Caller {
     #[must_use]
     pub fn decode(value: &[u8]) -> Self {
         Self::try_decode(value)
-            .unwrap_or_else(|| Self::from_entries(String::new(), [Entry::Only].into_iter(), None))
+            .unwrap_or_else(|| Self::from_grants(String::new(), to_grants(&[Entry::Only]), None))
     }
 
     fn try_decode(value: &[u8]) -> Option<Self> {
@@ -61,7 +61,7 @@ impl Caller {
             number => Some(number.parse().ok()?),
         };
         let entries: Vec<_> = words.map(Entry::parse).collect::<Option<_>>()?;
-        Some(Self::from_entries(user, entries.into_iter(), max))
+        Some(Self::from_grants(user, to_grants(&entries), max))
     }
 
     /// Estimated memory use, bytes.

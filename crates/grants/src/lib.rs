@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod caller;
-pub mod entries;
+mod entries;
 pub mod header;
 mod inbox;
 mod refusal;

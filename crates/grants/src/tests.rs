@@ -9,13 +9,12 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::OWNER;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 
-use crate::entries::{Closed, Entry};
+use crate::entries::{Entry, to_grants};
 use crate::{Caller, Existing, Refusal};
 
 /// Builds the caller `name` from permissions that hold `entries`.
 fn user(name: &str, entries: &[Entry<'_>], consumers_max: Option<u64>) -> Caller {
-    let mut permissions = Permissions::default();
-    Closed::new(entries.iter().map(|entry| entry.rule()).collect()).apply(&mut permissions);
+    let permissions = Permissions::default().with_grants(to_grants(entries));
     Caller::new(name, Some(&permissions), consumers_max).unwrap()
 }
 
@@ -241,5 +240,31 @@ fn a_header_names_any_user_and_grants_nothing_if_it_is_malformed() {
     ] {
         let caller = Caller::decode(value.as_bytes());
         assert_eq!(caller.check_subject(subject), Err(Refusal::Stream), "{value}");
+    }
+}
+
+/// Servers of different versions exchange these texts.
+#[test]
+fn the_text_of_the_header_is_stable() {
+    let (ida, limited) = (user("ida", &[Entry::Inbox], None), user("ida", &[], Some(1)));
+    let without_streams = user("ida", &[Entry::Only], None);
+    let create = "$JS.API.CONSUMER.CREATE.S";
+    for (caller, subject, expected) in [
+        (
+            anna(),
+            create,
+            "user=YW5uYQ 2 inbox only stream.S read.S.s.a.> consumer.S.shared",
+        ),
+        (
+            anna(),
+            "$JS.API.STREAM.NAMES",
+            "user=YW5uYQ 2 inbox only stream.S",
+        ),
+        (anna(), "$JS.API.INFO", "user=YW5uYQ 2 inbox only"),
+        (without_streams, create, "user=aWRh 32 inbox only"),
+        (ida, create, "user=aWRh - inbox"),
+        (limited, create, "user=aWRh 1"),
+    ] {
+        assert_eq!(caller.encode(subject.as_bytes()), expected);
     }
 }

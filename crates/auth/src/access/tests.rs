@@ -15,7 +15,7 @@ fn allows(party: Party, lists: &SubjectRules, action: Action, subject: &str) -> 
     let permissions = Permissions {
         publish: lists.clone(),
         subscribe: lists.clone(),
-        responses: None,
+        ..Permissions::default()
     };
     let (subject, queue) = match subject.split_once(' ') {
         Some((subject, queue)) => (subject, Some(queue.as_bytes())),

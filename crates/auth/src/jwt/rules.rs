@@ -46,6 +46,7 @@ pub(super) fn permissions(
         publish: subjects(publish, false),
         subscribe: subjects(subscribe, true),
         responses: responses.map(response_rules),
+        ..Permissions::default()
     };
     // A user with response permissions may publish only responses and explicitly allowed subjects.
     if permissions.responses.is_some() && permissions.publish.allow.is_none() {

@@ -21,7 +21,9 @@ pub use discovery::{Discovery, DiscoveryError};
 pub use keys::{Algorithm, KeySet, KeySetError, PublicKey, Signature, Unusable};
 pub use provider::{Proof, Provider, TokenUser};
 pub use refusal::Refusal;
-pub use rule::{ClaimValue, LoginRule, PermissionTemplates, RulePermissions, SubjectTemplates};
+pub use rule::{
+    ClaimValue, GrantTemplates, LoginRule, PermissionTemplates, RulePermissions, SubjectTemplates,
+};
 pub use template::{Template, TemplateError};
 pub use token::{Token, looks_like_token};
 pub use url::Url;

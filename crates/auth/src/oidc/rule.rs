@@ -1,11 +1,13 @@
 //! The rules that map a token's claims to an account, permissions and limits.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Claim, Refusal, Template};
+use super::{Claim, Refusal, Template, TemplateError};
 use crate::limits::Limits;
+use crate::permissions::{GrantKind, Grants};
 use crate::{Permissions, ResponseRules, Rule, SubjectRules};
 
 /// One entry of a provider's `rules`.
@@ -47,6 +49,46 @@ pub struct PermissionTemplates {
     pub subscribe: SubjectTemplates,
     /// Response permissions.
     pub responses: Option<ResponseRules>,
+    /// Grants for JetStream, and the private inbox.
+    pub grants: GrantTemplates,
+}
+
+/// [`Grants`] with templates for names and filters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GrantTemplates {
+    private_inbox: bool,
+    /// Each template is `<stream>.<target>`, so that a list claim in both parts has the same element in both.
+    streams: Option<Vec<(GrantKind, Template)>>,
+}
+
+impl GrantTemplates {
+    /// Parses the names and filters of `grants` as templates.
+    ///
+    /// # Errors
+    /// [`TemplateError`] for invalid syntax.
+    pub fn parse(grants: &Grants) -> Result<Self, TemplateError> {
+        let parse = |(kind, stream, target)| Ok((kind, Template::parse(&format!("{stream}.{target}"))?));
+        let templates = grants.iter().map(parse).collect::<Result<_, _>>()?;
+        Ok(Self {
+            private_inbox: grants.private_inbox,
+            streams: grants.streams.is_some().then_some(templates),
+        })
+    }
+
+    fn expand(&self, claims: &Value) -> Result<Grants, Unmatched> {
+        let mut grants = Grants {
+            private_inbox: self.private_inbox,
+            streams: self.streams.as_ref().map(|_| BTreeMap::new()),
+        };
+        for (kind, template) in self.streams.iter().flatten() {
+            for text in expand(template, claims)? {
+                // A stream's name has no dot, and those in claims are escaped.
+                let (stream, target) = text.split_once('.').ok_or(Unmatched::Refused(Refusal::Subject))?;
+                grants.add(*kind, stream, target);
+            }
+        }
+        Ok(grants)
+    }
 }
 
 /// [`SubjectRules`] with templates for subjects.
@@ -88,11 +130,17 @@ impl LoginRule {
         }
         match &self.permissions {
             RulePermissions::Defaults(permissions) => Ok(permissions.clone()),
-            RulePermissions::Templates(templates) => Ok(Some(Arc::new(Permissions {
-                publish: templates.publish.expand(claims)?,
-                subscribe: templates.subscribe.expand(claims)?,
-                responses: templates.responses,
-            }))),
+            RulePermissions::Templates(templates) => {
+                let publish = templates.publish.expand(claims)?;
+                let grants = templates.grants.expand(claims)?;
+                let permissions = Permissions {
+                    publish,
+                    subscribe: templates.subscribe.expand(claims)?,
+                    responses: templates.responses,
+                    ..Permissions::default()
+                };
+                Ok(Some(Arc::new(permissions.with_grants(grants))))
+            }
         }
     }
 }
@@ -118,11 +166,15 @@ impl SubjectTemplates {
     }
 }
 
+fn expand(template: &Template, claims: &Value) -> Result<Vec<String>, Unmatched> {
+    let texts = template.expand(claims).map_err(Unmatched::Refused)?;
+    texts.ok_or(Unmatched::Skipped)
+}
+
 fn expand_all(templates: &[Template], claims: &Value) -> Result<Vec<Rule>, Unmatched> {
     let mut rules = Vec::new();
     for template in templates {
-        let texts = template.expand(claims).map_err(Unmatched::Refused)?;
-        for text in texts.ok_or(Unmatched::Skipped)? {
+        for text in expand(template, claims)? {
             // This should not fail: the configuration reader has parsed the template with sample claims.
             rules.push(Rule::parse(&text).map_err(|_| Unmatched::Refused(Refusal::Subject))?);
         }

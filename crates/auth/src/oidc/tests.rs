@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::Rule;
+use crate::permissions::{GrantKind, Grants};
 
 const NOW_S: i64 = 1_000_000;
 
@@ -148,6 +149,46 @@ fn an_oversized_expansion_does_not_fall_to_the_next_rule() {
         account(".".repeat(400).into()),
         Err(Refusal::Expansion("g".into()))
     );
+}
+
+#[test]
+fn claims_fill_grants_and_close_jetstream() {
+    let permissions = |grants: &Grants, claims: Value| {
+        let mut rule = rule("A", &[], &[">"], &[]);
+        if let RulePermissions::Templates(templates) = &mut rule.permissions {
+            templates.grants = GrantTemplates::parse(grants).unwrap();
+        }
+        admit(&provider(vec![rule]), &claims).map(|user| user.identity.permissions.unwrap())
+    };
+    let of = |buckets: &[&str], consumer: &str| {
+        let mut grants = Grants::default();
+        for bucket in buckets {
+            let stream = format!("KV_{bucket}");
+            grants.add(GrantKind::Read, &stream, &format!("$KV.{bucket}.>"));
+            grants.add(GrantKind::Write, &stream, &format!("$KV.{bucket}.own"));
+        }
+        grants.add(GrantKind::Consumer, "S", consumer);
+        grants
+    };
+    let templates = of(&["{{a.b}}"], "{{ sub }}");
+    let own = permissions(&templates, json!({"a.b": ["x", "y.>"]})).unwrap();
+    assert_eq!(own.grants, of(&["x", "y=2E=3E"], "anna"));
+    assert!(own.can_publish(b"a") && !own.can_publish(b"$KV.x.own") && !own.can_deliver(b"$KV.x.a", None));
+    assert_eq!(
+        permissions(&templates, json!({})),
+        Err(Refusal::NoRule("corp/anna".into()))
+    );
+    for (private_inbox, has_streams) in [(false, false), (true, false), (false, true)] {
+        let streams = has_streams.then(Default::default);
+        let grants = Grants {
+            private_inbox,
+            streams,
+        };
+        let own = permissions(&grants, json!({})).unwrap();
+        assert_eq!(own.grants, grants);
+        assert_eq!(own.can_publish(b"$JS.API.INFO"), !has_streams);
+        assert_eq!(own.can_deliver(b"_INBOX.a", None), !grants.is_private());
+    }
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn check(model: &Model, allow: &[ModelRule<'_>], deny: &[ModelRule<'_>]) -> usiz
     let user = Permissions {
         publish: rules.clone(),
         subscribe: rules,
-        responses: None,
+        ..Permissions::default()
     };
     let union = |rules: &[ModelRule<'_>]| rules.iter().fold(0, |all, rule| all | rule.set);
     let decide = |operation, subject: &str, group: Option<&str>| {

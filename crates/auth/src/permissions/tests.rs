@@ -114,7 +114,7 @@ proptest! {
         let permissions = Permissions {
             subscribe: SubjectRules { allow: allow.as_deref().map(parse), deny: parse(&deny) },
             publish: SubjectRules { allow: allow.as_deref().map(parse), deny: parse(&deny) },
-            responses: None,
+            ..Permissions::default()
         };
         let verdict = permissions.can_subscribe(subject.as_bytes(), None);
         for literal in universe() {

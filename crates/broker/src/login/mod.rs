@@ -34,7 +34,6 @@ use natterjack_auth::limits::Limits;
 use natterjack_auth::listener::{Attempt, Denial, Evidence, Grant, Listener, Step};
 use natterjack_auth::oidc::{Issuers, Refusal as OidcRefusal};
 use natterjack_auth::proxy::ProxyStatus;
-use natterjack_grants::entries::has_any;
 use natterjack_net::clock;
 use natterjack_net::tls::Endpoint;
 use natterjack_proto::{Connect, ServerError};
@@ -311,8 +310,9 @@ impl Login {
         // Old clients may name an account in CONNECT, which current nats-server versions reject.
         let names_account = !self.presented.account.is_empty() || self.presented.new_account;
         let limits = self.limits_of(&grant);
+        let permissions = grant.identity.permissions.as_deref();
         let needs_client =
-            limits.consumers.is_some() || grant.identity.permissions.as_deref().is_some_and(has_any);
+            limits.consumers.is_some() || permissions.is_some_and(|own| own.grants.is_private());
         if needs_client && self.conn.kind() == Kind::Leaf {
             let label = self.conn.label();
             tracing::error!(

@@ -64,9 +64,7 @@ fn rule(rule: &Rule) -> String {
 }
 
 fn rules_json(rules: &SubjectRules) -> Value {
-    // Grants are encoded as entries of the deny list, but do not deny a subject.
-    let is_subject = |rule: &&Rule| natterjack_grants::entries::entry_of(rule).is_none();
-    let list = |rules: &[Rule]| rules.iter().filter(is_subject).map(rule).collect::<Vec<_>>();
+    let list = |rules: &[Rule]| rules.iter().map(rule).collect::<Vec<_>>();
     let mut out = Map::new();
     if let Some(allow) = rules.allow.as_deref().filter(|a| !a.is_empty()) {
         out.insert("allow".into(), list(allow).into());

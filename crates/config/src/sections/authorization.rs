@@ -141,8 +141,7 @@ pub(crate) fn permissions(value: &Value, f: &mut Diagnostics) -> Option<Permissi
     if permissions.responses.is_some() && permissions.publish.allow.is_none() {
         permissions.publish.allow = Some(Vec::new());
     }
-    table::grants::read(value, table::grants::literal, f).apply(&mut permissions);
-    Some(permissions)
+    Some(permissions.with_grants(table::grants::read(value, table::grants::literal, f)))
 }
 
 /// Reads publish or subscribe permissions. `queues` allows a queue group after each subject.

@@ -50,7 +50,7 @@ pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Diagnostics) -> u6
 
 /// Sets the subjects that routes import and export; `value` is their block.
 pub(crate) fn set_permissions(permissions: Permissions, value: &Value, c: &mut Cluster, f: &mut Diagnostics) {
-    if natterjack_grants::entries::has_any(&permissions) {
+    if permissions.grants.is_private() {
         f.error(
             value,
             "streams, buckets, objects and private_inbox are only for clients",

@@ -7,8 +7,8 @@ use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use natterjack_auth::oidc::{
-    Algorithm, Claim, ClaimValue, LoginRule, PermissionTemplates, RulePermissions, SubjectTemplates,
-    Template, Url,
+    Algorithm, Claim, ClaimValue, GrantTemplates, LoginRule, PermissionTemplates, RulePermissions,
+    SubjectTemplates, Template, Url,
 };
 use natterjack_auth::{GLOBAL_ACCOUNT, Rule};
 use natterjack_conf::{Kind, Value};
@@ -268,33 +268,21 @@ pub(crate) fn permissions(value: &Value, f: &mut Diagnostics) -> PermissionTempl
     if permissions.responses.is_some() {
         permissions.publish.allow.get_or_insert_default();
     }
-    add_grants(&mut permissions, value, f);
+    permissions.grants = grant_templates(value, f);
     permissions
 }
 
-/// Adds the grants of the block `value`, as `Closed::apply` does for a configured user.
-fn add_grants(permissions: &mut PermissionTemplates, value: &Value, f: &mut Diagnostics) {
+/// Reads the grants of the permissions block `value`.
+fn grant_templates(value: &Value, f: &mut Diagnostics) -> GrantTemplates {
     let sample = |text: &str| {
         Template::parse(text)
             .map(|template| template.sample())
             .map_err(|error| error.to_string())
     };
-    let closed = grants::read(value, sample, f);
-    let lists = [
-        (&mut permissions.publish, &closed.publish),
-        (&mut permissions.subscribe, &closed.subscribe),
-    ];
-    for (subjects, denied) in lists {
-        for text in denied {
-            match Template::parse(text) {
-                Ok(template) => subjects.deny.push(template),
-                Err(error) => f.error(value, format!("oidc: grant {text:?}: {error}")),
-            }
-        }
-        if closed.needs_allow {
-            subjects.allow.get_or_insert_default();
-        }
-    }
+    GrantTemplates::parse(&grants::read(value, sample, f)).unwrap_or_else(|error| {
+        f.error(value, format!("oidc: grant: {error}"));
+        GrantTemplates::default()
+    })
 }
 
 /// Reads publish or subscribe permissions. `queues` allows a queue group after each subject.

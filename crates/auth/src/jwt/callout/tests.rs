@@ -5,6 +5,7 @@ use nkeys::{KeyPair, KeyPairType, XKey};
 
 use super::*;
 use crate::jwt::{Trust, decode_any};
+use crate::permissions::{GrantKind, Grants};
 
 const NOW: i64 = 1_800_000_000;
 
@@ -150,6 +151,24 @@ fn the_service_identifies_clients() {
     assert_eq!(approval.expires.map(|expiry| expiry.at_s), Some(NOW + 5));
     assert!(approval.is_current(&configured(None), Some(&TargetAccount::default())));
     assert!(!approval.is_current(&configured(None), None));
+}
+
+#[test]
+fn a_user_without_permissions_gets_the_default_grants_of_its_account() {
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
+    let target = |filter: &str| {
+        let mut grants = Grants::default();
+        grants.add(GrantKind::Read, "S", filter);
+        TargetAccount {
+            default_permissions: Some(Arc::new(Permissions::default().with_grants(grants))),
+            ..TargetAccount::default()
+        }
+    };
+    let answer = MockResponse::default().encode(&exchange);
+    let approval = verify(&exchange, answer.as_bytes(), &|_| Some(target("s.>"))).unwrap();
+    assert_eq!(approval.identity.permissions, target("s.>").default_permissions);
+    assert!(approval.is_current(&configured(None), Some(&target("s.>"))));
+    assert!(!approval.is_current(&configured(None), Some(&target("s.a"))));
 }
 
 #[test]

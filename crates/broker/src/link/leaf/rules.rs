@@ -169,7 +169,7 @@ impl Rules {
         Self::new(Permissions {
             publish: decode(import),
             subscribe: decode(export),
-            responses: None,
+            ..Permissions::default()
         })
     }
 }
@@ -277,7 +277,7 @@ mod tests {
         let permissions = Permissions {
             publish: lists.clone(),
             subscribe: lists,
-            responses: None,
+            ..Permissions::default()
         };
         let rules = Rules::new(permissions).denying(["a.own"], ["a.own"]);
         assert!(rules.is_publish_violation(b"b") && rules.is_subscribe_violation(b"b", Some(b"q")));

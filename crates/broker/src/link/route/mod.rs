@@ -101,7 +101,7 @@ fn permissions(options: &cluster::Cluster) -> Permissions {
     Permissions {
         publish: options.import.clone(),
         subscribe: options.export.clone(),
-        responses: None,
+        ..Permissions::default()
     }
 }
 

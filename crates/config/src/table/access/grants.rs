@@ -1,8 +1,8 @@
 //! Reads `streams`, `buckets`, `objects` and `private_inbox` of a `permissions` block.
 
 use natterjack_auth::Rule;
+use natterjack_auth::permissions::{GrantKind, Grants};
 use natterjack_conf::{Kind, Value};
-use natterjack_grants::entries::{Closed, Entry};
 use natterjack_jsapi::subjects::check_name;
 use natterjack_subject::is_valid_subject;
 
@@ -22,15 +22,15 @@ pub(crate) fn literal(text: &str) -> Result<String, String> {
 struct Reader<'a> {
     sample: Sample,
     f: &'a mut Diagnostics,
-    rules: Vec<String>,
+    grants: Grants,
 }
 
 /// Reads the grants in the block `permissions`.
-pub(crate) fn read(permissions: &Value, sample: Sample, f: &mut Diagnostics) -> Closed {
+pub(crate) fn read(permissions: &Value, sample: Sample, f: &mut Diagnostics) -> Grants {
     let mut reader = Reader {
         sample,
         f,
-        rules: Vec::new(),
+        grants: Grants::default(),
     };
     let mut turned_off = None;
     for (key, value) in permissions.as_map().into_iter().flatten() {
@@ -39,18 +39,18 @@ pub(crate) fn read(permissions: &Value, sample: Sample, f: &mut Diagnostics) -> 
             "buckets" => reader.blocks(value, Reader::bucket),
             "objects" => reader.objects(value),
             "private_inbox" => match reader.f.flag(value) {
-                Some(true) => reader.add(Entry::Inbox),
+                Some(true) => reader.grants.private_inbox = true,
                 Some(false) => turned_off = Some(value),
                 None => {}
             },
             _ => {}
         }
     }
-    if let Some(value) = turned_off.filter(|_| !reader.rules.is_empty()) {
+    if let Some(value) = turned_off.filter(|_| reader.grants.is_private()) {
         let text = "private_inbox cannot be false for a user with streams, buckets or objects";
         reader.f.error(value, text);
     }
-    Closed::new(reader.rules)
+    reader.grants
 }
 
 fn is_name(text: &str) -> bool {
@@ -62,10 +62,6 @@ fn is_filter(text: &str) -> bool {
 }
 
 impl Reader<'_> {
-    fn add(&mut self, entry: Entry<'_>) {
-        self.rules.push(entry.rule());
-    }
-
     /// Whether `text` is valid. If not, reports an error that calls it a `kind`.
     fn check(&mut self, at: &Value, text: &str, kind: &str, is_valid: fn(&str) -> bool) -> bool {
         let is_word = |sample: &str| !sample.contains(char::is_whitespace) && Rule::parse(sample).is_ok();
@@ -93,7 +89,7 @@ impl Reader<'_> {
 
     /// Reads a block of blocks, and calls `field` with the name of each and its keys.
     fn blocks(&mut self, value: &Value, field: fn(&mut Self, &str, &str, &Value)) {
-        self.add(Entry::Only);
+        self.grants.streams.get_or_insert_default();
         let Some(blocks) = value.as_map() else {
             return self.f.mismatch(value, "map[string]interface {}");
         };
@@ -120,12 +116,12 @@ impl Reader<'_> {
         match key {
             "read" => {
                 for filter in self.texts(value, "subject", is_filter) {
-                    self.add(Entry::Read(stream, &filter));
+                    self.grants.add(GrantKind::Read, stream, &filter);
                 }
             }
             "consumers" => {
                 for name in self.texts(value, "consumer name", is_name) {
-                    self.add(Entry::Consumer(stream, &name));
+                    self.grants.add(GrantKind::Consumer, stream, &name);
                 }
             }
             _ => {
@@ -145,19 +141,20 @@ impl Reader<'_> {
             );
         }
         let stream = format!("KV_{bucket}");
+        let kind = if key == "read" {
+            GrantKind::Read
+        } else {
+            GrantKind::Write
+        };
         for keys in self.texts(value, "key", is_filter) {
-            let filter = format!("$KV.{bucket}.{keys}");
-            self.add(match key {
-                "read" => Entry::Read(&stream, &filter),
-                _ => Entry::Write(&stream, &filter),
-            });
+            self.grants.add(kind, &stream, &format!("$KV.{bucket}.{keys}"));
         }
     }
 
     fn objects(&mut self, value: &Value) {
-        self.add(Entry::Only);
+        self.grants.streams.get_or_insert_default();
         for store in self.texts(value, "name of an object store", is_name) {
-            self.add(Entry::Read(&format!("OBJ_{store}"), ">"));
+            self.grants.add(GrantKind::Read, &format!("OBJ_{store}"), ">");
         }
     }
 }
@@ -165,6 +162,7 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use natterjack_auth::Permissions;
+    use natterjack_auth::oidc::RulePermissions;
     use natterjack_conf::NoSource;
     use natterjack_grants::Caller;
 
@@ -231,15 +229,52 @@ mod tests {
             ("buckets: { B: { read: \"\" } }", "not a valid key"),
             ("objects: [ 5 ]", "expected a string"),
             ("objects: F, private_inbox: false", "cannot be false"),
-            (
-                "publish: { deny: \"$JS.GRANT.only _grant_\" }",
-                "not a valid subject",
-            ),
+            ("publish: { deny: \"a queue\" }", "not a valid subject"),
         ] {
             let error = permissions(block).unwrap_err();
             assert!(error.contains(expected), "{block}: {error}");
         }
-        let error = load("cluster { port: 1, permissions: { objects: F } }").unwrap_err();
-        assert!(error.contains("only for clients"), "{error}");
+    }
+
+    #[test]
+    fn routes_have_no_grants() {
+        for place in [
+            "permissions: { … }",
+            "authorization { user: a, password: b, permissions: { … } }",
+        ] {
+            for block in ["objects: F", "streams: {}", "private_inbox: true"] {
+                let text = format!("cluster {{ port: 1, {} }}", place.replace('…', block));
+                let error = load(&text).unwrap_err();
+                assert!(error.contains("only for clients"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn grants_follow_variables_and_defaults() {
+        let block = "streams: { S: { read: a, consumers: c } }, publish: \">\"";
+        let expected = permissions(block).unwrap();
+        let provider = "name: p, issuer: \"https://example.com\", audience: a";
+        let text = format!(
+            "SET = {{ {block} }}
+            accounts {{ A {{ default_permissions: $SET, users: [ {{ user: b, permissions: $SET }} ] }} }}
+            authorization {{
+              default_permissions: $SET, users: [ {{ user: a }} ]
+              oidc: [ {{ {provider}, rules: [ {{ account: A }}, {{ account: \"$G\" }} ] }} ]
+            }}"
+        );
+        let settings = load(&text).unwrap();
+        let (global, account) = (&settings.options.authorization, &settings.options.accounts[0]);
+        for own in [
+            &global.default_permissions,
+            &global.users[0].permissions,
+            &account.default_permissions,
+            &account.users[0].permissions,
+        ] {
+            assert_eq!(own.as_deref(), Some(&expected));
+        }
+        let rules = settings.logins.oidc[0].tokens.rules.iter();
+        let of_rules: Vec<_> = rules.map(|rule| &rule.permissions).collect();
+        assert_eq!(of_rules, [&RulePermissions::Defaults(Some(expected.into())); 2]);
     }
 }

@@ -3,6 +3,7 @@
 mod calls;
 mod inboxes;
 mod paths;
+mod sources;
 
 use async_nats::{Client, ConnectOptions, HeaderMap, Message, Request, Subscriber};
 use futures_util::StreamExt as _;

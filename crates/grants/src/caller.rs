@@ -8,10 +8,10 @@ use natterjack_subject::{is_subset, is_valid_subject};
 
 use crate::inbox;
 
-/// Consumers per stream of a user with grants, unless its `limits` say otherwise.
+/// The default of `limits.consumers` for a user with grants.
 const CONSUMERS_DEFAULT: u64 = 32;
 
-/// Whether `filter` is valid, and one of `granted` matches all that it matches.
+/// Whether `filter` is valid, and a subset of one of the `granted` filters.
 pub(crate) fn is_within(filter: &[u8], granted: &[String]) -> bool {
     is_valid_subject(filter) && granted.iter().any(|own| is_subset(filter, own.as_bytes()))
 }
@@ -23,13 +23,13 @@ pub struct Caller {
     pub(crate) user: String,
     /// The prefix of its private inbox, with the final dot.
     pub(crate) inbox: Option<String>,
-    /// By stream. `None` if subject permissions decide.
+    /// The grants by stream name. `None` if subject permissions decide on JetStream.
     pub(crate) grants: Option<BTreeMap<String, StreamGrant>>,
     pub(crate) consumers_max: Option<u64>,
 }
 
 impl Caller {
-    /// Returns `None` for a user that needs none of this crate's decisions.
+    /// Returns `None` for a user without grants, a private inbox and a consumer limit.
     #[must_use]
     pub fn new(user: &str, permissions: Option<&Permissions>, consumers_max: Option<u64>) -> Option<Self> {
         let grants = permissions.map(|own| own.grants.clone()).unwrap_or_default();
@@ -69,7 +69,7 @@ impl Caller {
         self.consumers_max.is_some()
     }
 
-    /// Whether the user may know of `stream`.
+    /// Whether the user may see `stream` in lists and info responses.
     #[must_use]
     pub fn sees_stream(&self, stream: &str) -> bool {
         !self.has_grants() || self.grant(stream).is_some()
@@ -86,7 +86,7 @@ impl Caller {
     /// Whether the user may read a message of `stream` that is stored under `subject`.
     #[must_use]
     pub fn may_read(&self, stream: &str, subject: &[u8]) -> bool {
-        // Not `is_within`: a stream may hold subjects that are invalid as filters.
+        // `is_within` would refuse subjects that a stream can store but that are invalid as filters.
         let matches = |filter: &String| is_subset(subject, filter.as_bytes());
         !self.has_grants()
             || self
@@ -94,7 +94,7 @@ impl Caller {
                 .is_some_and(|grant| grant.read.iter().any(matches))
     }
 
-    /// Whether the user's `consumers` name this one.
+    /// Whether `consumer` is listed in the user's `consumers` for `stream`.
     pub(crate) fn is_named(&self, stream: &str, consumer: &str) -> bool {
         self.grant(stream)
             .is_some_and(|grant| grant.consumers.iter().any(|name| name == consumer))

@@ -1,4 +1,4 @@
-//! Carries a [`Caller`] from the client's server to the one that answers its request.
+//! Carries a [`Caller`] from the client's server to the server that answers its request.
 //!
 //! The value is a list of words: the user in base64, the limit on its consumers or `-`, and the grants that the request
 //! needs.
@@ -11,7 +11,7 @@ use crate::subjects::{Call, Need};
 
 /// Name of the header.
 pub const NAME: &str = "Natterjack-Caller";
-/// Prefix of the encoded user name, so that an empty name still makes a word.
+/// Prefix of the encoded user name, so that the word is never empty.
 const USER: &str = "user=";
 
 impl Caller {
@@ -45,7 +45,7 @@ impl Caller {
         value
     }
 
-    /// Reads the value of the header. One that this version does not understand grants nothing.
+    /// Parses the value of the header. A malformed value, or one with an unknown word, grants nothing.
     #[must_use]
     pub fn decode(value: &[u8]) -> Self {
         Self::try_decode(value)

@@ -1,5 +1,5 @@
 //! Private inboxes. The server inserts a hash of the user after `_INBOX.` in the user's subscriptions, reply subjects and
-//! deliver subjects, and removes it on delivery. The hash is no secret: the user can only subscribe below its own.
+//! deliver subjects, and removes it on delivery. The hash need not be secret, since a user can subscribe only below its own hash.
 
 use data_encoding::BASE64URL_NOPAD;
 use natterjack_jsapi::ack::{ACK_PREFIX, AckSubject};
@@ -9,20 +9,20 @@ use crate::{Caller, Refusal};
 
 /// Prefix of all inboxes.
 pub const INBOX: &str = "_INBOX.";
-/// The JSON before a consumer's deliver subject.
+/// The text that precedes a consumer's deliver subject in an API response.
 const DELIVER_FIELD: &str = "\"deliver_subject\":\"";
-/// Bytes of the user's hash.
+/// Length of the user's hash, bytes.
 const HASH_BYTES: usize = 16;
 
-/// The inbox differs with `has_grants`. Deliveries to a user without grants are not checked, so its push consumers from the
-/// time with grants must not reach it.
+/// The prefix of a user's private inbox, which changes when the user loses its grants. Deliveries are then no longer
+/// checked, so the push consumers that it created under its grants must stop reaching it.
 pub(crate) fn prefix(user: &str, has_grants: bool) -> String {
     let hash = Sha256::digest([&[u8::from(has_grants)], user.as_bytes()].concat());
     format!("{INBOX}~{}.", BASE64URL_NOPAD.encode(&hash[..HASH_BYTES]))
 }
 
 impl Caller {
-    /// The subject in the user's private inbox that stands for `subject`. `None` if the user has no such inbox, or
+    /// Maps `subject` into the user's private inbox. Returns `None` if the user has no such inbox, or
     /// `subject` is not below `_INBOX.`.
     #[must_use]
     pub fn to_private(&self, subject: &[u8]) -> Option<Vec<u8>> {
@@ -40,7 +40,7 @@ impl Caller {
     /// Moves the deliver subject of a consumer or snapshot into the user's inbox.
     ///
     /// # Errors
-    /// It is outside `_INBOX.`, so that the server would publish where the user may not.
+    /// The subject is outside `_INBOX.`, where the server would publish past the user's permissions.
     pub fn confine(&self, deliver_subject: &mut String) -> Result<(), Refusal> {
         if self.is_private() && !deliver_subject.is_empty() {
             let private = self.to_private(deliver_subject.as_bytes());
@@ -51,11 +51,12 @@ impl Caller {
         Ok(())
     }
 
-    /// Returns the `json` of an API response with the deliver subjects as the user has named them, if that changes it.
+    /// Removes the user's hash from the deliver subjects in the API response `json`. Returns `None` if there are none.
     /// Clients subscribe to the `deliver_subject` in consumer info and match heartbeats against it.
     #[must_use]
     pub fn with_public_subjects(&self, json: &[u8]) -> Option<Vec<u8>> {
-        // This works on the text, since another server may have encoded it. Quotes within a string are escaped.
+        // Edit the text, since another server may have encoded it. The pattern cannot occur inside a JSON string, whose
+        // quotes are escaped.
         let private = format!("{DELIVER_FIELD}{}", self.inbox.as_ref()?);
         let json = str::from_utf8(json).ok().filter(|json| json.contains(&private))?;
         Some(
@@ -64,8 +65,8 @@ impl Caller {
         )
     }
 
-    /// Whether a message that is routed on `to`, and shows `subject` and `reply`, may reach a subscription in the user's
-    /// inbox. A consumer may be older than the grants, so each of its deliveries is checked.
+    /// Whether a message may reach a subscription in the user's inbox. It is routed on `to`, and the client sees `subject`
+    /// and `reply`. Each delivery of a consumer is checked, since the grants may have changed after its creation.
     #[must_use]
     pub fn may_receive(&self, to: &[u8], subject: &[u8], reply: Option<&[u8]>) -> bool {
         if !self

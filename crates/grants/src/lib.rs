@@ -1,6 +1,6 @@
 //! Grants for streams, consumers, keys and objects, and private inboxes. Whatever is not granted is refused.
 //!
-//! All decisions are methods of [`Caller`]. The README shows which server makes which.
+//! All decisions are methods of [`Caller`]. The README lists where each is made.
 #![forbid(unsafe_code)]
 
 mod caller;

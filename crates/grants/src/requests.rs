@@ -11,9 +11,9 @@ use crate::{Caller, Refusal};
 /// The consumers that a stream has before a create request.
 #[derive(Debug, Clone, Copy)]
 pub struct Existing<'a, All> {
-    /// The one with the requested name.
+    /// The consumer with the requested name, which the request would update.
     pub same_name: Option<&'a ConsumerConfig>,
-    /// An iterator over all of them.
+    /// An iterator over all consumers of the stream.
     pub all: All,
 }
 
@@ -21,9 +21,11 @@ fn ensure(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
     if holds { Ok(()) } else { Err(refusal) }
 }
 
-/// Makes sure that only messages which the user has pulled become dead letters. A consumer keeps running after `read` is
-/// narrowed, and the user could read in its dead letters the messages that expire, or that a push consumer sends in vain.
-/// What the `old` consumer has may stay, as long as its dead-letter subject does.
+/// Ensures that only messages which the user has pulled become dead letters.
+///
+/// A consumer keeps running after `read` is narrowed. If expired messages or failed push deliveries became dead letters,
+/// the user could still read them there. An update may keep the settings of the `old` consumer, unless it changes the
+/// dead-letter subject.
 fn confine_dead_letters(config: &mut ConsumerConfig, old: Option<&ConsumerConfig>) -> Result<(), Refusal> {
     let old = old.filter(|old| old.metadata.get(DEAD_LETTER) == config.metadata.get(DEAD_LETTER));
     let is_push = !config.deliver_subject.is_empty();
@@ -39,7 +41,7 @@ fn confine_dead_letters(config: &mut ConsumerConfig, old: Option<&ConsumerConfig
                 let is_off = key == DEAD_LETTER_EXPIRED && value.eq_ignore_ascii_case("false");
                 ensure(is_off, Refusal::DeadLetters)?;
             }
-            // Opt out of the default and of the server's policies, also of later ones. They apply to no other ack policy.
+            // Override the default and any present or future consumer policy. These apply only with explicit acks.
             None if config.ack_policy == AckPolicy::Explicit => {
                 config.metadata.insert(key.to_owned(), OFF.to_owned());
             }
@@ -62,7 +64,7 @@ impl Caller {
     /// Checks a STREAM.INFO request.
     ///
     /// # Errors
-    /// It would list subjects outside `read`.
+    /// The response would list subjects outside `read`.
     pub fn check_info(&self, stream: &str, request: &StreamInfoRequest) -> Result<(), Refusal> {
         let filter = Some(&request.subjects_filter).filter(|filter| !filter.is_empty());
         self.check_filters(stream, filter.into_iter())
@@ -71,7 +73,7 @@ impl Caller {
     /// Checks a STREAM.MSG.GET or DIRECT.GET request. Each message found must also pass [`Self::may_read`].
     ///
     /// # Errors
-    /// It names subjects outside `read`.
+    /// The request names subjects outside `read`.
     pub fn check_get(&self, stream: &str, request: &MsgGet) -> Result<(), Refusal> {
         let single = [&request.last_by_subj, &request.next_by_subj];
         let single = single.into_iter().filter(|filter| !filter.is_empty());
@@ -79,7 +81,7 @@ impl Caller {
     }
 
     /// Whether a mirror with `config` may answer the user's direct gets for `origin`. The grants name the origin's
-    /// subjects, and a transform could rename others to them.
+    /// subjects, and a transform could give a forbidden message a granted subject.
     #[must_use]
     pub fn may_use_mirror(&self, origin: &str, config: &StreamConfig) -> bool {
         let mut transforms = config.mirror.iter().flat_map(|mirror| &mirror.subject_transforms);
@@ -104,7 +106,7 @@ impl Caller {
     /// Checks that the user may see and consume from the consumer `name` of `stream`.
     ///
     /// # Errors
-    /// It is neither named in `consumers`, nor the user's own and still within `read`.
+    /// The consumer is not listed in `consumers`, and the user does not own it or may not read all that it delivers.
     pub fn check_use(&self, stream: &str, name: &str, config: &ConsumerConfig) -> Result<(), Refusal> {
         if !self.has_grants() || self.is_named(stream, name) {
             return Ok(());
@@ -113,11 +115,11 @@ impl Caller {
         self.check_consumer_filters(stream, config)
     }
 
-    /// Checks a request on `subject` about an existing consumer with `config`: a call, a pull, an ack or a flow control
+    /// Checks a request on `subject` to an existing consumer with `config`: an API call, a pull, an ack or a flow control
     /// reply.
     ///
     /// # Errors
-    /// The user may not do that with this consumer.
+    /// The user's grants do not allow the request for this consumer.
     pub fn check_consumer(&self, subject: &[u8], config: &ConsumerConfig) -> Result<(), Refusal> {
         match Call::parse(subject).need() {
             _ if !self.has_grants() => Ok(()),
@@ -136,7 +138,7 @@ impl Caller {
     /// into the user's inbox, and turns off the dead letters that the user may not have.
     ///
     /// # Errors
-    /// The user may not have this consumer.
+    /// The user's grants or consumer limit do not allow the request.
     pub fn admit_consumer<'a>(
         &self,
         stream: &StreamConfig,

@@ -45,7 +45,7 @@ fn stream() -> StreamConfig {
     }
 }
 
-/// Checks the creation of a consumer with `config` on a stream with the consumers `all`, or an update of the first one.
+/// Checks the creation of a consumer with `config` on a stream with the consumers `all`, or with `is_update` an update of `all[0]`.
 fn admit(
     caller: &Caller,
     mut config: ConsumerConfig,
@@ -82,7 +82,7 @@ fn the_server_records_the_owner_and_counts_its_consumers() {
             Err(Refusal::Consumer)
         );
     }
-    // A user with only a limit may update any consumer, but can neither take nor give away one.
+    // A user with only a limit may update any consumer, but cannot change its owner.
     let limited = user("anna", &[], Some(2));
     assert_eq!(admit(&limited, own.clone(), &one_own, true), Ok(foreign.clone()));
     assert_eq!(admit(&limited, foreign, &full, true), Ok(own.clone()));

@@ -1,4 +1,4 @@
-//! Checks the rules for headers against the decoder of MQTT properties, which must find no Response Topic in what they allow.
+//! Checks that the decoder of MQTT properties finds no Response Topic in any header block that `check_headers` allows.
 
 use natterjack_jsapi::extensions::dead_letter::{ORIGINAL_PREFIX, original_headers};
 use natterjack_mqtt::v5::Properties;

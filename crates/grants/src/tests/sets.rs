@@ -7,10 +7,10 @@ use super::{admit, consumer, user};
 use crate::Caller;
 use crate::entries::Entry;
 
-/// A set of subjects, as a bit mask over the list of all.
+/// A set of subjects, as a bit mask over the list of all subjects.
 type Set = u64;
 
-/// All texts of up to `tokens_max` tokens from `letters`. `last` may be the final token too.
+/// All subjects with up to `tokens_max` tokens from `letters` after `$KV.B`. The final token may also be `last`.
 fn words(letters: &[&str], last: Option<&str>, tokens_max: usize) -> Vec<String> {
     let (mut all, mut prefixes) = (Vec::new(), vec!["$KV.B".to_owned()]);
     for _ in 0..tokens_max {
@@ -33,7 +33,7 @@ fn covers(filter: &[&str], subject: &[&str]) -> bool {
     }
 }
 
-/// Every way in which a request can name `filter`, beside the granted `other`.
+/// The decision on each kind of request that can name `filter`. Requests with a list also name `other`, which is granted.
 fn decisions(caller: &Caller, filter: &str, other: &str) -> [bool; 7] {
     let get = |change: &dyn Fn(&mut MsgGet)| {
         let mut request = MsgGet::default();

@@ -4,15 +4,12 @@
 pub mod activation;
 pub mod tls_renewal;
 
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use natterjack_auth::jwt::Trust;
 use natterjack_auth::users::Users;
-use natterjack_config::leafnodes::LeafNodes;
-use natterjack_config::mqtt::Mqtt;
-use natterjack_config::{Logins, Options, Presentation, TierOptions, options};
+use natterjack_config::{Options, options};
 use natterjack_jsapi::extensions::ConsumerPolicy;
-use natterjack_jsapi::extensions::tier::StreamPolicy;
 use natterjack_net::tls::{ClientTls, Endpoint};
 
 use crate::account::domain::mappings;
@@ -36,7 +33,8 @@ pub enum ReloadError {
     Preload(#[from] StoreError),
 }
 
-/// The active options and everything derived from them. A task keeps its snapshot until it switches to a newer one.
+/// The active options, to which it dereferences, and everything derived from them. A task keeps its snapshot until it
+/// switches to a newer one.
 #[derive(Debug)]
 pub struct ActiveConfig {
     pub options: Options,
@@ -46,82 +44,49 @@ pub struct ActiveConfig {
     is_for_websockets: bool,
     /// TLS settings of the client listeners.
     pub tls: Arc<ClientTls>,
-    /// Trusted operators and their accounts, in operator mode.
-    pub trust: Option<Arc<Trust>>,
-    /// Auth callout and trusted proxy settings.
-    pub logins: Arc<Logins>,
-    /// Log format and console settings.
-    pub presentation: Presentation,
     /// The variant of this configuration for WebSocket clients, built on first use.
     websocket: OnceLock<Arc<Self>>,
-    /// The `mqtt` block.
-    pub mqtt: Mqtt,
-    /// The `leafnodes` block, for its users and TLS settings.
-    pub leafnodes: Arc<LeafNodes>,
     /// The `consumer_policies`; `None` in the tools that open a store without serving clients.
     pub consumer_policies: Option<Arc<[ConsumerPolicy]>>,
-    pub tiers: Vec<TierOptions>,
-    pub stream_policies: Vec<StreamPolicy>,
-    pub store_verify_rate: Option<u64>,
+}
+
+impl Deref for ActiveConfig {
+    type Target = Options;
+
+    fn deref(&self) -> &Options {
+        &self.options
+    }
 }
 
 impl ActiveConfig {
+    /// The configuration of a broker that serves no clients.
     pub fn new(options: Options) -> Self {
         Self {
+            options,
             listeners: OnceLock::new(),
             is_for_websockets: false,
-            options,
             tls: Arc::default(),
-            trust: None,
-            logins: Arc::default(),
-            presentation: Presentation::default(),
             websocket: OnceLock::new(),
-            mqtt: Mqtt::default(),
-            leafnodes: Arc::default(),
             consumer_policies: None,
-            tiers: Vec::new(),
-            stream_policies: Vec::new(),
-            store_verify_rate: None,
+        }
+    }
+
+    /// The configuration of a server, with the loaded certificates of its client listeners.
+    pub fn serving(options: Options, tls: ClientTls) -> Self {
+        Self {
+            tls: Arc::new(tls),
+            consumer_policies: Some(options.consumer_policies.as_slice().into()),
+            ..Self::new(options)
         }
     }
 
     /// Returns a copy with different options.
     pub fn with_options(&self, options: Options) -> Self {
-        Self::new(options)
-            .with_tls(Arc::clone(&self.tls))
-            .with_logins(Arc::clone(&self.logins))
-            .with_presentation(self.presentation.clone())
-            .with_trust(self.trust.clone())
-            .with_mqtt(self.mqtt.clone())
-            .with_leafnodes(Arc::clone(&self.leafnodes))
-            .with_consumer_policies(self.consumer_policies.clone())
-            .with_tiers(self.tiers.clone(), self.stream_policies.clone())
-            .with_store_verify_rate(self.store_verify_rate)
-    }
-
-    pub const fn with_store_verify_rate(mut self, rate: Option<u64>) -> Self {
-        self.store_verify_rate = rate;
-        self
-    }
-
-    pub fn with_consumer_policies(mut self, policies: Option<Arc<[ConsumerPolicy]>>) -> Self {
-        self.consumer_policies = policies;
-        self
-    }
-
-    pub fn with_tiers(mut self, tiers: Vec<TierOptions>, policies: Vec<StreamPolicy>) -> Self {
-        (self.tiers, self.stream_policies) = (tiers, policies);
-        self
-    }
-
-    pub fn with_logins(mut self, logins: Arc<Logins>) -> Self {
-        self.logins = logins;
-        self
-    }
-
-    pub fn with_presentation(mut self, presentation: Presentation) -> Self {
-        self.presentation = presentation;
-        self
+        Self {
+            tls: Arc::clone(&self.tls),
+            consumer_policies: self.consumer_policies.clone(),
+            ..Self::new(options)
+        }
     }
 
     /// The configuration for WebSocket clients, with that listener's authentication, TLS and timeouts.
@@ -137,36 +102,13 @@ impl ActiveConfig {
             if websocket.ping_interval_ns > 0 {
                 options.limits.ping_interval_ns = websocket.ping_interval_ns;
             }
-            let config = Self {
+            Arc::new(Self {
                 listeners: Arc::clone(self.listeners()).into(),
                 is_for_websockets: true,
+                tls: Arc::clone(&port.clients),
                 ..Self::new(options)
-            };
-            let config = config
-                .with_tls(Arc::clone(&port.clients))
-                .with_logins(Arc::clone(&self.logins));
-            Arc::new(config.with_trust(self.trust.clone()))
+            })
         }))
-    }
-
-    pub fn with_tls(mut self, tls: Arc<ClientTls>) -> Self {
-        self.tls = tls;
-        self
-    }
-
-    pub fn with_trust(mut self, trust: Option<Arc<Trust>>) -> Self {
-        self.trust = trust;
-        self
-    }
-
-    pub fn with_mqtt(mut self, mqtt: Mqtt) -> Self {
-        self.mqtt = mqtt;
-        self
-    }
-
-    pub fn with_leafnodes(mut self, leafnodes: Arc<LeafNodes>) -> Self {
-        self.leafnodes = leafnodes;
-        self
     }
 
     /// The users of each listener.
@@ -272,7 +214,7 @@ pub fn auth_timeout_ns(options: &Options, tls: &ClientTls) -> u64 {
     }
 }
 
-/// The limits of an account. The leaf node limit is kept until [`set_leaf_node_limits`] replaces it, so that a reload
+/// The limits of an account. The leaf node limit is kept until [`apply_login_settings`] replaces it, so that a reload
 /// never lifts it briefly.
 fn limits(configured: &options::Account, max_leaf_nodes: Option<u64>) -> AccountLimits {
     AccountLimits {
@@ -301,7 +243,7 @@ pub(crate) fn create_accounts(options: &Options) -> (Accounts, Arc<Account>) {
 
 /// Updates `accounts` to match `options`. An account that is no longer configured remains without users, so that its
 /// subscriptions and streams can be wound down.
-pub fn update_accounts(accounts: &Accounts, options: &Options) {
+fn update_accounts(accounts: &Accounts, options: &Options) {
     let domain = &options.jetstream.domain;
     if let Some(global) = accounts.get(GLOBAL_ACCOUNT) {
         let default_domain = options.default_domains.get(GLOBAL_ACCOUNT);
@@ -316,27 +258,42 @@ pub fn update_accounts(accounts: &Accounts, options: &Options) {
         let mut current = account.limits.lock();
         *current = limits(configured, current.max_leaf_nodes);
     }
+    apply_login_settings(accounts, options);
 }
 
-/// Sets the accounts' `sender_header`, which is not part of `Options`.
-pub fn set_sender_headers(accounts: &Accounts, config: &ActiveConfig) {
-    for account in accounts.all() {
-        let subjects = config.logins.sender_subjects.get(&*account.name);
-        account.sender_header.set(subjects.map(Vec::as_slice));
-    }
-}
-
-/// Sets the accounts' leaf node limits, which are not part of `Options`: from their JWTs, or else from the
+/// Sets the accounts' `sender_header` and leaf node limits. The limits come from their JWTs, or else from the
 /// configuration file.
-pub fn set_leaf_node_limits(accounts: &Accounts, config: &ActiveConfig) {
+fn apply_login_settings(accounts: &Accounts, options: &Options) {
+    let logins = &options.logins;
     for account in accounts.all() {
-        let tenant = config
+        let subjects = logins.sender_subjects.get(&*account.name);
+        account.sender_header.set(subjects.map(Vec::as_slice));
+        let tenant = options
             .trust
             .as_ref()
             .and_then(|trust| trust.tenant(&account.name));
         account.limits.lock().max_leaf_nodes = match tenant {
             Some(tenant) => u64::try_from(tenant.claims.body.limits.leaf_nodes).ok(),
-            None => config.logins.leaf_nodes_max.get(&*account.name).copied(),
+            None => logins.leaf_nodes_max.get(&*account.name).copied(),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_net::tls::LoadedTls;
+
+    use super::*;
+
+    #[test]
+    fn the_mqtt_rules_apply_to_websocket_clients() {
+        let text =
+            "websocket { port: 1, no_tls: true }\nmqtt { port: 2, from_nats: [ { subject: a, qos: 1 } ] }";
+        let loaded =
+            natterjack_config::load(text, "a.conf", &mut natterjack_conf::NoSource, Options::default());
+        let options = loaded.unwrap().options;
+        let tls = LoadedTls::new(&options).unwrap();
+        let config = ActiveConfig::serving(options, tls.clients);
+        assert_eq!(config.for_websockets().unwrap().mqtt.from_nats.len(), 1);
     }
 }

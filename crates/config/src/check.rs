@@ -1,10 +1,13 @@
 //! Validates options before the server starts, beyond what parsing the file checks. The error texts are nats-server's.
 
+use std::collections::BTreeSet;
+
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::json::quoted;
 use natterjack_subject::is_valid_subject;
 
 use crate::options::Options;
+use crate::topology::cluster::{Cluster, Compression};
 
 /// Why a server cannot start with these options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -121,16 +124,116 @@ fn check_logins(options: &Options) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Validates `options`.
+/// Validates `options` before the server starts.
 ///
 /// # Errors
 /// [`StartError`] for the first problem.
 pub fn check(options: &Options) -> Result<(), StartError> {
-    check_in_mode(options, false)
+    // In operator mode accounts need not exist yet, since they can be pushed later.
+    let has_operators = options.operators.is_on();
+    check_server(options, has_operators)?;
+    check_advertised(options)?;
+    options.check_oidc()?;
+    if options.logging.file.is_none() {
+        options.presentation.syslog_address().map_err(StartError)?;
+    }
+    if let Some(websocket) = &options.websocket {
+        websocket.check(options, has_operators)?;
+    }
+    let (cluster, leafnodes) = (options.cluster.as_ref(), &options.leafnodes);
+    let in_cluster = cluster.is_some_and(|cluster| cluster.port != 0);
+    let has_leaf_links = leafnodes.port != 0 || !leafnodes.remotes.is_empty();
+    let has_gateway = options
+        .gateways
+        .as_ref()
+        .is_some_and(|gateways| gateways.port != 0);
+    options
+        .mqtt
+        .check(options, in_cluster || has_gateway, has_leaf_links)?;
+    leafnodes.check(options, has_operators)?;
+    if let Some(gateways) = &options.gateways {
+        gateways.check(options, cluster, leafnodes.port != 0)?;
+    }
+    cluster.map_or(Ok(()), |cluster| check_cluster(options, cluster))
 }
 
-/// Like [`check`], but in operator mode accounts need not exist yet, since they can be pushed later.
-pub(crate) fn check_in_mode(options: &Options, has_operators: bool) -> Result<(), StartError> {
+fn check_cluster(options: &Options, cluster: &Cluster) -> Result<(), StartError> {
+    let fail = |text: &str| Err(StartError(text.to_owned()));
+    if cluster.name.contains(' ') {
+        return fail("cluster name cannot contain spaces");
+    }
+    if cluster.port == 0 && !cluster.routes.is_empty() {
+        return fail("solicited routes require cluster capabilities, e.g. --cluster");
+    }
+    if cluster.port > i32::from(u16::MAX) || cluster.port < -1 {
+        return fail(&format!("cluster: invalid port {}", cluster.port));
+    }
+    if options.jetstream.enabled && cluster.port != 0 {
+        check_clustered_jetstream(options, cluster)?;
+    }
+    if Compression::parse(&cluster.compression).is_none() {
+        let mode = &cluster.compression;
+        return fail(&format!("unsupported compression mode {mode:?}"));
+    }
+    if cluster.pool_size == 0 && !cluster.accounts.is_empty() {
+        return fail("pool_size cannot be negative if pinned accounts are specified");
+    }
+    let mut seen = BTreeSet::new();
+    if let Some(name) = cluster.accounts.iter().find(|name| !seen.insert(*name)) {
+        return fail(&format!(
+            "found duplicate account name {name:?} in pinned accounts list"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the addresses advertised to clients and other servers.
+fn check_advertised(options: &Options) -> Result<(), StartError> {
+    let addresses = [
+        ("ClientAdvertise", Some(&options.client_advertise)),
+        (
+            "Cluster.Advertise",
+            options.cluster.as_ref().map(|block| &block.advertise),
+        ),
+        (
+            "Gateway.Advertise",
+            options.gateways.as_ref().map(|block| &block.advertise),
+        ),
+        ("LeafNode.Advertise", Some(&options.leafnodes.advertise)),
+        (
+            "Websocket.Advertise",
+            options.websocket.as_ref().map(|block| &block.advertise),
+        ),
+    ];
+    for (name, address) in addresses {
+        if let Some((address, reason)) = address.and_then(|text| Some((text, address_error(text)?))) {
+            return Err(StartError(format!(
+                "invalid {name} value of {address}, err=address {address}: {reason}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks what JetStream needs in a cluster.
+fn check_clustered_jetstream(options: &Options, cluster: &Cluster) -> Result<(), StartError> {
+    let text = if options.server_name.is_empty() {
+        "jetstream cluster requires `server_name` to be set"
+    } else if cluster.name.is_empty() {
+        "jetstream cluster requires `cluster.name` to be set"
+    } else {
+        return match options.jetstream.extension_hint.to_lowercase().as_str() {
+            "" | "will_extend" | "no_extend" => Ok(()),
+            hint => Err(StartError(format!(
+                "expected 'no_extend' for string value, got '{hint}'"
+            ))),
+        };
+    };
+    Err(StartError(text.to_owned()))
+}
+
+/// Checks the limits, logins and domains, and refuses unsupported keys.
+fn check_server(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let limits = &options.limits;
     let nanos = |ns: u64| Nanos(i64::try_from(ns).unwrap_or(i64::MAX));

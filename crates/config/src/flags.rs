@@ -1,10 +1,9 @@
 //! Parses the command line like Go's `flag` package: one or two dashes, and values after `=` or as the next argument.
 
+mod apply;
 mod secrets;
-mod settings;
 mod usage;
 
-use crate::options::Options;
 pub use secrets::redacted;
 pub use usage::USAGE;
 
@@ -444,69 +443,12 @@ impl Flags {
         let flag = FLAGS.iter().find(|flag| flag.id == *id)?;
         Some((flag.names[0], value))
     }
-
-    /// Applies the flags to `options`.
-    pub fn apply(&self, options: &mut Options) {
-        for (id, value) in &self.values {
-            let on = parse_bool(value).unwrap_or(false);
-            let log = &mut options.logging;
-            let path = || Some(value.clone()).filter(|path| !path.is_empty());
-            match id {
-                Id::Addr => options.host.clone_from(value),
-                Id::Port => options.port = port(value),
-                Id::Name => options.server_name.clone_from(value),
-                Id::Pid => options.pid_file = path(),
-                Id::HttpPort => options.http_port = port(value),
-                Id::ClientAdvertise => options.client_advertise.clone_from(value),
-                Id::PortsFileDir => options.ports_file_dir = path(),
-                Id::Log => log.file = path(),
-                Id::Logtime => log.time = on,
-                Id::LogtimeUtc => log.time_utc = on,
-                Id::LogSizeLimit => log.size_limit_bytes = value.parse().unwrap_or(0),
-                Id::MaxTracedMsgLen => log.max_traced_message_bytes = value.parse().unwrap_or(0),
-                Id::Debug => log.debug = on,
-                Id::Trace => log.trace = on,
-                Id::TraceVerbose => (log.trace, log.trace_verbose) = (on, on),
-                Id::DebugTrace => (log.debug, log.trace) = (on, on),
-                Id::DebugTraceVerbose => (log.debug, log.trace, log.trace_verbose) = (on, on, on),
-                Id::JetStream => options.jetstream.enabled = on,
-                Id::StoreDir => options.jetstream.store_dir = Some(value.clone()),
-                Id::User => options.authorization.user = Some(value.clone()),
-                Id::Pass => options.authorization.password = Some(value.clone()),
-                Id::Auth => options.authorization.token = Some(value.clone()),
-                Id::Config
-                | Id::Check
-                | Id::TestReload
-                | Id::Signal
-                | Id::Version
-                | Id::Help
-                | Id::HelpTls => {}
-                Id::Explain => {}
-                // Not part of `Options`: see `apply_to`.
-                Id::HttpsPort
-                | Id::Tls
-                | Id::TlsVerify
-                | Id::TlsCert
-                | Id::TlsKey
-                | Id::TlsCaCert
-                | Id::Routes
-                | Id::Cluster
-                | Id::ClusterName
-                | Id::NoAdvertise
-                | Id::ClusterAdvertise
-                | Id::ConnectRetries
-                | Id::Syslog
-                | Id::RemoteSyslog
-                | Id::Profile => {}
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Settings;
+    use crate::options::Options;
     use crate::topology::cluster::RouteUrl;
 
     fn run(line: &str) -> Command {
@@ -518,7 +460,7 @@ mod tests {
             panic!("{line}: {:?}", run(line))
         };
         let mut options = Options::default();
-        flags.apply(&mut options);
+        flags.apply(&mut options).unwrap();
         options
     }
 
@@ -574,8 +516,8 @@ mod tests {
             let Command::Run(flags) = run(line) else {
                 panic!("{line}: {:?}", run(line))
             };
-            let mut settings = Settings::default();
-            flags.apply_to(&mut settings).map(|()| settings)
+            let mut settings = Options::default();
+            flags.apply(&mut settings).map(|()| settings)
         };
         let cluster = settings(
             "--cluster nats://u:p@127.0.0.1:6000 --cluster_name C --routes nats://a:1,b --no_advertise",

@@ -16,7 +16,6 @@
 #![forbid(unsafe_code)]
 
 mod check;
-mod compat;
 mod explain;
 pub mod flags;
 mod http_url;

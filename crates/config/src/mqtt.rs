@@ -217,12 +217,11 @@ impl Mqtt {
 
 #[cfg(test)]
 mod tests {
-    use crate::Settings;
+    use crate::Options;
+    use crate::tests::parse;
 
-    fn settings(text: &str) -> Result<Settings, Vec<String>> {
-        let mut settings = Settings::default();
-        settings.load(text, "a.conf", &mut natterjack_conf::NoSource)?;
-        Ok(settings)
+    fn settings(text: &str) -> Result<Options, Vec<String>> {
+        parse(text, "a.conf", &mut natterjack_conf::NoSource)
     }
 
     #[test]
@@ -310,11 +309,11 @@ mod tests {
                 "mqtt requires server name to be explicitly set",
             ),
         ] {
-            let error = settings(&text).unwrap().check().unwrap_err();
+            let error = crate::check(&settings(&text).unwrap()).unwrap_err();
             assert_eq!(error.0, expected, "{text}");
         }
-        assert!(settings("mqtt { }").unwrap().check().is_ok());
+        assert!(crate::check(&settings("mqtt { }").unwrap()).is_ok());
         let leaf = "mqtt { port: 1883, js_domain: H }, leafnodes { remotes: [ { url: \"nats://h:1\" } ] }";
-        assert!(settings(leaf).unwrap().check().is_ok());
+        assert!(crate::check(&settings(leaf).unwrap()).is_ok());
     }
 }

@@ -3,8 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use natterjack_auth::account::Links;
+use natterjack_auth::jwt::Trust;
 use natterjack_auth::{Permissions, User};
+use natterjack_jsapi::extensions::ConsumerPolicy;
+use natterjack_jsapi::extensions::tier::StreamPolicy;
 use natterjack_subject::transform::Mapping;
+
+use crate::mqtt::Mqtt;
+use crate::presentation::Presentation;
+use crate::security::logins::Logins;
+use crate::security::operator::OperatorMode;
+use crate::security::tls::Encryption;
+use crate::tier::TierOptions;
+use crate::topology::cluster::Cluster;
+use crate::topology::gateways::Gateways;
+use crate::topology::leafnodes::LeafNodes;
+use crate::websocket::WebSocket;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -412,7 +427,39 @@ pub struct Options {
     pub metadata: BTreeMap<String, String>,
     /// Feature flags set in the configuration.
     pub feature_flags: BTreeMap<String, bool>,
-    /// Keys whose features are not supported.
+    /// The cluster, if the server belongs to one.
+    pub cluster: Option<Cluster>,
+    /// The WebSocket listener, if there is one.
+    pub websocket: Option<WebSocket>,
+    /// The MQTT listener.
+    pub mqtt: Mqtt,
+    /// The gateway to other clusters, if there is one.
+    pub gateways: Option<Gateways>,
+    /// The leaf node listener and remotes.
+    pub leafnodes: LeafNodes,
+    /// Exports and imports of the accounts.
+    pub links: Links,
+    /// Encryption of connections from clients and to the monitoring port.
+    pub encryption: Encryption,
+    /// The auth callout, trusted proxies and admission limits.
+    pub logins: Logins,
+    /// Log format, syslog and web console settings.
+    pub presentation: Presentation,
+    /// Settings for the consumers that match, in the order of the file.
+    pub consumer_policies: Vec<ConsumerPolicy>,
+    /// The buckets that streams can be saved to, in the order of their names.
+    pub tiers: Vec<TierOptions>,
+    /// Tier settings for the streams that match, in the order of the file.
+    pub stream_policies: Vec<StreamPolicy>,
+    /// Bytes per second that the background verification of stored messages may read; `None` is the default.
+    pub store_verify_rate: Option<u64>,
+    /// The operators and the account resolver.
+    pub operators: OperatorMode,
+    /// The trusted operators and accounts, once [`Options::trust`] has been called with the operator JWTs.
+    pub trust: Option<Arc<Trust>>,
+    /// Log lines about settings and account JWTs that are partly ignored.
+    pub remarks: Vec<String>,
+    /// Keys for features that the server lacks. [`check`](crate::check) refuses them.
     pub unsupported: Vec<Unsupported>,
     /// The configuration file, if any.
     pub config_file: Option<String>,
@@ -450,6 +497,22 @@ impl Default for Options {
             tags: Vec::new(),
             metadata: BTreeMap::new(),
             feature_flags: BTreeMap::new(),
+            cluster: None,
+            websocket: None,
+            mqtt: Mqtt::default(),
+            gateways: None,
+            leafnodes: LeafNodes::default(),
+            links: Links::default(),
+            encryption: Encryption::default(),
+            logins: Logins::default(),
+            presentation: Presentation::default(),
+            consumer_policies: Vec::new(),
+            tiers: Vec::new(),
+            stream_policies: Vec::new(),
+            store_verify_rate: None,
+            operators: OperatorMode::default(),
+            trust: None,
+            remarks: Vec::new(),
             unsupported: Vec::new(),
             config_file: None,
             config_digest: String::new(),
@@ -458,6 +521,15 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Names an unnamed cluster after its gateway.
+    pub(crate) fn name_cluster(&mut self) {
+        if let (Some(cluster), Some(gateways)) = (&mut self.cluster, &self.gateways)
+            && cluster.name.is_empty()
+        {
+            cluster.name.clone_from(&gateways.name);
+        }
+    }
+
     /// How long a client may take to authenticate, nanoseconds.
     #[must_use]
     pub const fn auth_timeout_ns(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Log and web console settings that are not part of [`crate::Options`].
+//! Log format, syslog and web console settings.
 
 use crate::table::presentation::{REPORTS, SYSLOG, TOP};
 

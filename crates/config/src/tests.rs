@@ -1,8 +1,13 @@
 //! Configuration files against nats-server's `-t`: the verdicts and texts recorded in `testdata`.
 
-use natterjack_conf::NoSource;
+use natterjack_conf::{NoSource, Source};
 
 use super::*;
+
+/// Loads `text` on top of the defaults, and ignores warnings.
+pub(crate) fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<Options, Vec<String>> {
+    load(text, file, source, Options::default()).map(|loaded| loaded.options)
+}
 
 /// Runs the cases in `testdata/check.txt`, as written by `testdata/record.py`: a configuration on one line (`\n` for
 /// newlines), ` => `, then `ok` or nats-server's lines joined by ` | `. Lines that begin with `~` differ on purpose:
@@ -101,18 +106,25 @@ fn start_checks() {
         text("no_auth_user: x"),
         "no_auth_user: \"x\" present, but users/nkeys are not defined"
     );
-    // `Options` alone does not support these keys.
-    assert!(text("tls { cert_file: x, key_file: y }").contains("\"tls\" is not supported"));
-    assert!(text("accounts { A { imports: [] } }").contains("accounts.imports"));
+    assert!(text("jetstream { tpm { keys_file: k } }").contains("\"jetstream.tpm\" is not supported"));
 }
 
 #[test]
-fn settings_carry_imports() {
+fn only_missing_features_are_unsupported() {
+    let text = "tls { cert_file: x, key_file: y }, leafnodes { port: 1 }, gateway { name: G, port: 2 }
+        accounts { A { imports: [], users: [ { user: a, limits { connections: 1 } } ] } }";
+    let options = parse(text, "m.conf", &mut NoSource).unwrap();
+    assert_eq!(options.unsupported, []);
+    assert!(options.encryption.tls.is_some() && options.gateways.is_some());
+    assert_eq!((options.leafnodes.port, options.logins.user_limits.len()), (1, 1));
+}
+
+#[test]
+fn options_carry_imports() {
     let text = "accounts {\nA { exports: [ {service: \"q.*\", response_type: stream} ] }\n\
                 B { imports: [ {service: {account: A, subject: \"q.*\"}, to: \"a.$1\"} ] }\n}";
-    let mut settings = Settings::default();
-    settings.load(text, "m.conf", &mut NoSource).unwrap();
-    settings.check().unwrap();
+    let settings = parse(text, "m.conf", &mut NoSource).unwrap();
+    check(&settings).unwrap();
     let import = &settings.links.of("B").unwrap().services[0];
     assert_eq!((&*import.local, &*import.target(b"a.x")), ("a.*", &b"q.x"[..]));
     assert_eq!(import.responses, natterjack_auth::account::Responses::Stream);
@@ -192,9 +204,8 @@ fn values_are_loaded() {
 #[test]
 fn the_election_timeout_has_bounds() {
     let read = |value: &str| {
-        let mut settings = Settings::default();
         let text = format!("cluster {{ port: 6222, election_timeout: \"{value}\" }}");
-        settings.load(&text, "m.conf", &mut NoSource).ok()?;
+        let settings = parse(&text, "m.conf", &mut NoSource).ok()?;
         Some(settings.cluster?.election_timeout_ns)
     };
     assert_eq!(read("1s"), Some(1_000_000_000));
@@ -207,10 +218,8 @@ fn the_election_timeout_has_bounds() {
 #[test]
 fn cluster_sections() {
     let read = |text: &str| {
-        let mut settings = Settings::default();
-        settings
-            .load(text, "m.conf", &mut NoSource)
-            .map(|warnings| (settings, warnings))
+        load(text, "m.conf", &mut NoSource, Options::default())
+            .map(|loaded| (loaded.options, loaded.warnings))
     };
     let text = "server_name: a
         cluster { name: C, listen: \"127.0.0.1:-1\", pool_size: -1, no_advertise: true, ping_interval: \"60s\"
@@ -222,7 +231,7 @@ fn cluster_sections() {
         warnings,
         ["m.conf:2:87: Cluster 'ping_interval' will reset to 30s which is the max for routes"]
     );
-    assert_eq!(settings.check(), Ok(()));
+    assert_eq!(check(&settings), Ok(()));
     let cluster = settings.cluster.unwrap();
     assert_eq!(
         (cluster.port, cluster.pool_size, cluster.ping_interval_ns),
@@ -249,7 +258,7 @@ fn cluster_sections() {
         "{message}"
     );
 
-    let start_error = |text: &str| read(text).unwrap().0.check().unwrap_err().to_string();
+    let start_error = |text: &str| check(&read(text).unwrap().0).unwrap_err().to_string();
     assert!(
         start_error("cluster { name: C, routes: [ \"h:1\" ] }")
             .starts_with("solicited routes require cluster")
@@ -275,23 +284,20 @@ fn safely_ignorable_keys_give_a_warning() {
         (tls("CurveP521, X25519"), 1, true),
         (tls("CurveP521"), 0, false),
     ] {
-        let mut settings = Settings::default();
-        let found = settings.load(&text, "a.conf", &mut NoSource).unwrap();
+        let loaded = load(&text, "a.conf", &mut NoSource, Options::default()).unwrap();
+        let (settings, found) = (loaded.options, loaded.warnings);
         assert!(found.is_empty(), "{found:?}");
         assert_eq!(
-            (settings.remarks.len(), settings.check().is_ok()),
+            (settings.remarks.len(), check(&settings).is_ok()),
             (warnings, starts),
             "{text}"
         );
     }
 }
 
-fn checked(text: &str) -> Result<Settings, String> {
-    let mut settings = Settings::default();
-    settings
-        .load(text, "a.conf", &mut NoSource)
-        .map_err(|lines| lines.join("\n"))?;
-    settings.check().map_err(|error| error.0)?;
+fn checked(text: &str) -> Result<Options, String> {
+    let settings = parse(text, "a.conf", &mut NoSource).map_err(|lines| lines.join("\n"))?;
+    check(&settings).map_err(|error| error.0)?;
     Ok(settings)
 }
 

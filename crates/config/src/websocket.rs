@@ -270,12 +270,11 @@ mod tests {
     use natterjack_conf::NoSource;
 
     use super::*;
-    use crate::Settings;
+    use crate::tests::parse;
 
     fn checked(text: &str) -> String {
-        let mut settings = Settings::default();
-        settings.load(text, "m.conf", &mut NoSource).unwrap();
-        let checked = settings.check();
+        let settings = parse(text, "m.conf", &mut NoSource).unwrap();
+        let checked = crate::check(&settings);
         checked.err().map(|error| error.to_string()).unwrap_or_default()
     }
 

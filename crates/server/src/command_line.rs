@@ -69,9 +69,9 @@ pub fn main(args: &[String]) -> ExitCode {
             export,
             config,
         } => {
-            let (text, status) = match ConfigSource::command_line(Flags::with_config(config)).settings() {
-                Ok(settings) => {
-                    let encryption = storage::encryption(&settings.options);
+            let (text, status) = match ConfigSource::command_line(Flags::with_config(config)).options() {
+                Ok(options) => {
+                    let encryption = storage::encryption(&options);
                     fsck::run(&dir, export.as_deref(), repair, json, encryption.as_ref())
                 }
                 Err(error) => (error.to_string(), ExitCode::FAILURE),
@@ -107,18 +107,18 @@ fn explain(flags: Flags) -> ExitCode {
     let source = ConfigSource::command_line(flags);
     let checked = source.explain().and_then(|text| {
         print_stdout(&text);
-        source.settings()
+        source.options()
     });
     checked.map_or_else(fail, |_| ExitCode::SUCCESS)
 }
 
 fn check_file(flags: Flags) -> ExitCode {
     let file = flags.config.clone().unwrap_or_default();
-    let settings = match ConfigSource::command_line(flags.clone()).strict().load() {
-        Ok((settings, _)) => settings,
+    let options = match ConfigSource::command_line(flags.clone()).strict().load() {
+        Ok((options, _)) => options,
         Err(error) => return fail(error),
     };
-    let digest = &settings.options.config_digest;
+    let digest = &options.config_digest;
     let mut verdict = format!("nats-server: configuration file {file} is valid ({digest})");
     if let Some(target) = flags.reload_target() {
         let mut updated_flags = flags.clone();
@@ -127,7 +127,7 @@ fn check_file(flags: Flags) -> ExitCode {
             Ok((updated, _)) => updated,
             Err(error) => return fail(error),
         };
-        if let Err(error) = reload::check::between(&settings, updated) {
+        if let Err(error) = reload::check::between(&options, &updated) {
             print_stderr(&format!("nats-server: {error}"));
             return ExitCode::from(RESTART_REQUIRED);
         }

@@ -3,7 +3,7 @@
 use natterjack_broker::login::oidc;
 use natterjack_broker::operator;
 use natterjack_conf::{Source, decode, include_path};
-use natterjack_config::{Flags, Settings};
+use natterjack_config::{Flags, Loaded, Options};
 use natterjack_net::files::read_bytes;
 use natterjack_net::tls::LoadedTls;
 
@@ -110,43 +110,42 @@ impl ConfigSource {
             .map_err(|line| ConfigError::Invalid(vec![line]))
     }
 
-    /// Loads the settings and the certificates that they name.
-    pub(crate) fn load(&self) -> Result<(Settings, LoadedTls), ConfigError> {
-        let settings = self.settings()?;
-        let tls = LoadedTls::new(&settings).map_err(ConfigError::file)?;
-        oidc::check_files(&settings.logins.oidc).map_err(ConfigError::file)?;
-        Ok((settings, tls))
+    /// Loads the options and the certificates that they name.
+    pub(crate) fn load(&self) -> Result<(Options, LoadedTls), ConfigError> {
+        let options = self.options()?;
+        let tls = LoadedTls::new(&options).map_err(ConfigError::file)?;
+        oidc::check_files(&options.logins.oidc).map_err(ConfigError::file)?;
+        Ok((options, tls))
     }
 
-    /// Loads the settings: flags override the file, which overrides the defaults.
-    pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
-        let mut settings = Settings::default();
+    /// Loads the options: flags override the file, which overrides the defaults.
+    pub(crate) fn options(&self) -> Result<Options, ConfigError> {
+        let mut defaults = Options::default();
         if self.mode == Mode::Embedded {
-            (settings.options.host, settings.options.port) = ("127.0.0.1".into(), -1);
+            (defaults.host, defaults.port) = ("127.0.0.1".into(), -1);
         }
-        match (&self.flags.config, &self.text) {
-            (Some(file), _) => self.parse(&mut settings, &read(file)?, file)?,
-            (None, Some(text)) => self.parse(&mut settings, text, INLINE_NAME)?,
-            (None, None) => {}
-        }
+        let mut options = match (&self.flags.config, &self.text) {
+            (Some(file), _) => self.parse(defaults, &read(file)?, file)?,
+            (None, Some(text)) => self.parse(defaults, text, INLINE_NAME)?,
+            (None, None) => defaults,
+        };
         self.flags
-            .apply_to(&mut settings)
+            .apply(&mut options)
             .map_err(|line| ConfigError::Invalid(vec![line]))?;
-        operator::load_accounts(&mut settings).map_err(ConfigError::file)?;
-        settings.check()?;
-        settings.record_protections()?;
-        Ok(settings)
+        operator::load_accounts(&mut options).map_err(ConfigError::file)?;
+        natterjack_config::check(&options)?;
+        options.record_protections()?;
+        Ok(options)
     }
 
-    fn parse(&self, settings: &mut Settings, text: &str, file: &str) -> Result<(), ConfigError> {
-        let warnings = settings
-            .load(text, file, &mut LocalSource)
-            .map_err(ConfigError::Invalid)?;
+    fn parse(&self, defaults: Options, text: &str, file: &str) -> Result<Options, ConfigError> {
+        let loaded = natterjack_config::load(text, file, &mut LocalSource, defaults);
+        let Loaded { options, warnings } = loaded.map_err(ConfigError::Invalid)?;
         match self.mode {
             Mode::Strict if !warnings.is_empty() => return Err(ConfigError::Invalid(warnings)),
             Mode::Embedded => warnings.iter().for_each(|line| tracing::warn!("{line}")),
             Mode::CommandLine | Mode::Strict => warnings.iter().for_each(|line| print_stderr(line)),
         }
-        Ok(())
+        Ok(options)
     }
 }

@@ -168,10 +168,10 @@ impl Drop for EmbeddedServer {
 
 /// The server's main thread.
 fn run(source: ConfigSource, ready: &SyncSender<Handle>) -> Result<(), StartError> {
-    let (settings, tls) = source.load().map_err(StartError::config)?;
+    let (options, tls) = source.load().map_err(StartError::config)?;
     let runtime = startup::runtime()?;
-    let staplers = runtime.block_on(startup::fetch_staples(&settings, &tls))?;
-    let server = runtime.block_on(async { startup::prepare(settings, tls, source, Program::Embedded) })?;
+    let staplers = runtime.block_on(startup::fetch_staples(&options, &tls))?;
+    let server = runtime.block_on(async { startup::prepare(options, tls, source, Program::Embedded) })?;
     let outcome = runtime.block_on(async {
         let outcome = serve(&server, staplers, ready).await;
         shutdown::stop(&server).await;

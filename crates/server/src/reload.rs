@@ -18,7 +18,7 @@ use natterjack_broker::login::oidc;
 use natterjack_broker::{ocsp, operator};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
-use natterjack_config::{Options, Settings, changes};
+use natterjack_config::{Options, changes};
 use natterjack_mqtt_server as mqtt;
 use natterjack_net::tls::{ClientTls, LoadedTls};
 use natterjack_net::{clock, log};
@@ -68,26 +68,29 @@ pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), ReloadError> {
     }
 }
 
-fn load(server: &Server) -> Result<(Settings, LoadedTls), ReloadError> {
+fn load(server: &Server) -> Result<(Options, LoadedTls), ReloadError> {
     if !server.config_source.has_file() {
         return Err(ReloadError::NoFile);
     }
-    let (mut settings, mut tls) = server.config_source.load()?;
-    let logins = Arc::clone(&server.broker.config.load().logins);
-    logins
+    let (mut options, mut tls) = server.config_source.load()?;
+    let previous = server.broker.config.load();
+    previous
+        .logins
         .protections
-        .check_reload(&settings.logins.protections)
+        .check_reload(&options.logins.protections)
         .map_err(unsupported)?;
-    keep_bound_ports(server, &mut settings, &mut tls);
-    operator::retain_fetched_accounts(&server.broker, &mut settings);
-    Ok((settings, tls))
+    keep_bound_ports(server, &mut options, &mut tls);
+    operator::retain_fetched_accounts(&server.broker, &mut options);
+    Ok((options, tls))
 }
 
 /// The log lines for the changed settings of streams and consumers that nats-server does not have.
-fn storage_changes(old: &ActiveConfig, new: &Settings) -> Vec<String> {
-    let policies = Some(&new.consumer_policies[..]);
+fn storage_changes(old: &Options, new: &Options) -> Vec<String> {
     let keys = [
-        ("consumer_policies", old.consumer_policies.as_deref() != policies),
+        (
+            "consumer_policies",
+            old.consumer_policies != new.consumer_policies,
+        ),
         (
             "store_verify_rate",
             old.store_verify_rate != new.store_verify_rate,
@@ -102,30 +105,22 @@ fn storage_changes(old: &ActiveConfig, new: &Settings) -> Vec<String> {
 async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let broker = &server.broker;
     let (mut updated, tls) = load(server)?;
-    let staplers = ocsp::staple::enable(&updated.options, &tls).await;
+    let staplers = ocsp::staple::enable(&updated, &tls).await;
     let staplers = staplers.map_err(resource)?;
-    let cluster = updated.cluster.clone();
-    Links::of(broker, &broker.config.load()).check(&mut updated)?;
-    let gateway_block = updated.gateways.take();
-    let leafnodes = updated.leafnodes.take().unwrap_or_default();
-    let leafs = broker.leafnodes.get();
-    let hubs = leafs.map(|leafs| leafs.changes(&leafnodes)).transpose();
-    let hubs = hubs.map_err(unsupported)?.unwrap_or_default();
     let previous = broker.config.load_full();
-    let storage_lines = storage_changes(&previous, &updated);
-    let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
-    let (logins, presentation) = (updated.logins, updated.presentation);
-    let (tiers, stream_policies) = (updated.tiers, updated.stream_policies);
-    let (resolver, verify_rate) = (updated.operators.resolver, updated.store_verify_rate);
-    let (mqtt, policies, updated) = (updated.mqtt, updated.consumer_policies, updated.options);
-    let mut lines = changes(&previous.options, &updated).map_err(unsupported)?;
-    operator::check_reload(broker, trust.as_deref(), resolver.as_ref()).map_err(unsupported)?;
-    lines.extend(previous.mqtt.changes(&mqtt).map_err(unsupported)?);
+    Links::of(broker, &previous).check(&updated)?;
+    let leafs = broker.leafnodes.get();
+    let hubs = leafs.map(|leafs| leafs.changes(&updated.leafnodes)).transpose();
+    let hubs = hubs.map_err(unsupported)?.unwrap_or_default();
+    let mut lines = changes(&previous, &updated).map_err(unsupported)?;
+    let resolver = updated.operators.resolver.as_ref();
+    operator::check_reload(broker, updated.trust.as_deref(), resolver).map_err(unsupported)?;
+    lines.extend(previous.mqtt.changes(&updated.mqtt).map_err(unsupported)?);
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
-    lines.extend(previous.logins.changes(&logins));
-    lines.extend(previous.presentation.changes(&presentation));
-    lines.extend(storage_lines);
-    configure_log(updated.logging.clone(), presentation.clone()).await?;
+    lines.extend(previous.logins.changes(&updated.logins));
+    lines.extend(previous.presentation.changes(&updated.presentation));
+    lines.extend(storage_changes(&previous, &updated));
+    configure_log(updated.logging.clone(), updated.presentation.clone()).await?;
     let digest = updated.config_digest.clone();
     prepare_tls(broker, &tls);
     ocsp::staple::spawn_refresh_tasks(broker, staplers);
@@ -133,27 +128,19 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     if let Some(cluster) = broker.cluster.get() {
         route::reload_tls(broker, cluster, tls.routes);
     }
-    if let Some((gateways, block)) = broker.gateways.get().zip(gateway_block) {
+    if let Some((gateways, block)) = broker.gateways.get().zip(updated.gateways.as_ref()) {
         gateways.tls.store(Arc::new(tls.gateways));
         *gateways.writes.lock() = block.write_policy;
     }
-    let reloaded = broker.cluster.get().zip(cluster);
+    let reloaded = broker.cluster.get().zip(updated.cluster.clone());
     if let Some(leafs) = broker.leafnodes.get() {
         leafs.tls.store(tls.leafnodes.map(Arc::new));
     }
-    let config = ActiveConfig::new(updated)
-        .with_tls(Arc::new(tls.clients))
-        .with_logins(Arc::new(logins))
-        .with_presentation(presentation)
-        .with_consumer_policies(Some(policies.into()))
-        .with_tiers(tiers, stream_policies)
-        .with_store_verify_rate(verify_rate)
-        .with_trust(trust)
-        .with_mqtt(mqtt)
-        .with_leafnodes(Arc::new(leafnodes.clone()));
+    let (leafnodes, remarks) = (updated.leafnodes.clone(), std::mem::take(&mut updated.remarks));
+    let config = ActiveConfig::serving(updated, tls.clients);
     config.log_login_warnings();
     let jetstream_toggled = previous.options.jetstream.enabled != config.options.jetstream.enabled;
-    activate(broker, config, &links);
+    activate(broker, config);
     if let Some((cluster, updated)) = reloaded {
         route::reload(broker, cluster, &updated);
     }
@@ -180,7 +167,7 @@ fn revalidate(server: &Arc<Server>, previous: &Arc<ActiveConfig>) {
 }
 
 /// Restores each configured port whose new value means the listener that is open: the port that -1 has picked, or -1.
-fn keep_bound_ports(server: &Server, updated: &mut Settings, tls: &mut LoadedTls) {
+fn keep_bound_ports(server: &Server, updated: &mut Options, tls: &mut LoadedTls) {
     let (broker, config) = (&server.broker, server.broker.config.load());
     let bound = |address: &OnceLock<SocketAddr>| address.get().map(|address| i64::from(address.port()));
     let keep = |new: &mut i32, old: i32, bound: Option<i64>| {
@@ -188,17 +175,9 @@ fn keep_bound_ports(server: &Server, updated: &mut Settings, tls: &mut LoadedTls
             *new = old;
         }
     };
-    keep(
-        &mut updated.options.port,
-        config.options.port,
-        bound(&broker.listening),
-    );
+    keep(&mut updated.port, config.options.port, bound(&broker.listening));
     let monitoring = bound(&server.monitoring);
-    keep(
-        &mut updated.options.http_port,
-        config.options.http_port,
-        monitoring,
-    );
+    keep(&mut updated.http_port, config.options.http_port, monitoring);
     keep(
         &mut tls.clients.encryption.https_port,
         config.tls.encryption.https_port,
@@ -212,8 +191,12 @@ fn keep_bound_ports(server: &Server, updated: &mut Settings, tls: &mut LoadedTls
     if let Some((new, old)) = updated.gateways.as_mut().zip(broker.gateways.get()) {
         keep(&mut new.port, old.options.port, bound(&old.listening));
     }
-    if let Some((new, old)) = updated.leafnodes.as_mut().zip(broker.leafnodes.get()) {
-        keep(&mut new.port, old.options.port, bound(&old.listening));
+    if let Some(old) = broker.leafnodes.get() {
+        keep(
+            &mut updated.leafnodes.port,
+            old.options.port,
+            bound(&old.listening),
+        );
     }
     let loaded = tls.clients.websocket.iter_mut().map(|port| &mut port.options);
     if let Some(old) = &config.tls.websocket {

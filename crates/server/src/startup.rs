@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_broker::account::remote_connections;
-use natterjack_broker::active_config::{self, ActiveConfig, tls_renewal};
+use natterjack_broker::active_config::{ActiveConfig, tls_renewal};
 use natterjack_broker::broker::Broker;
 use natterjack_broker::link::{gateway, leaf, route};
 use natterjack_broker::login::oidc;
 use natterjack_broker::ocsp::staple::Stapler;
 use natterjack_broker::{ocsp, operator, system};
-use natterjack_config::Settings;
+use natterjack_config::Options;
 use natterjack_config::operator::Resolver;
 use natterjack_frontend::{client, websocket};
 use natterjack_jetstream_server::storage;
@@ -48,48 +48,38 @@ pub(crate) fn runtime() -> io::Result<Runtime> {
 }
 
 /// Fetches the OCSP status of the server's certificates, where stapling is configured.
-pub(crate) async fn fetch_staples(settings: &Settings, tls: &LoadedTls) -> Result<Vec<Stapler>, StartError> {
-    let staplers = ocsp::staple::enable(&settings.options, tls).await;
+pub(crate) async fn fetch_staples(options: &Options, tls: &LoadedTls) -> Result<Vec<Stapler>, StartError> {
+    let staplers = ocsp::staple::enable(options, tls).await;
     staplers.map_err(|error| StartError::Ocsp(error.into()))
 }
 
 /// Creates the server and applies its configuration. Opens no port and no store.
 pub(crate) fn prepare(
-    settings: Settings,
+    mut options: Options,
     tls: LoadedTls,
     source: ConfigSource,
     program: Program,
 ) -> Result<Arc<Server>, StartError> {
-    let server = Server::new(settings.options, source)?;
+    let remarks = std::mem::take(&mut options.remarks);
+    let server = Server::new(options.clone(), source)?;
     let broker = &server.broker;
     let handlers = requests::Handlers(Arc::downgrade(&server));
     let _already_set = broker.request_handlers.set(Box::new(handlers));
     let _already_set = server.jetstream_host.store_check.set(Box::new(Swap(program)));
     reload::prepare_tls(broker, &tls);
-    let config = ActiveConfig::new(broker.options.clone())
-        .with_tls(Arc::new(tls.clients))
-        .with_logins(Arc::new(settings.logins))
-        .with_presentation(settings.presentation)
-        .with_consumer_policies(Some(settings.consumer_policies.into()))
-        .with_tiers(settings.tiers, settings.stream_policies)
-        .with_store_verify_rate(settings.store_verify_rate)
-        .with_trust(settings.trust)
-        .with_mqtt(settings.mqtt)
-        .with_leafnodes(Arc::new(settings.leafnodes.clone().unwrap_or_default()));
+    let config = ActiveConfig::serving(broker.options.clone(), tls.clients);
     config.log_login_warnings();
-    active_config::set_leaf_node_limits(&broker.accounts, &config);
-    active_config::set_sender_headers(&broker.accounts, &config);
     broker.config.store(Arc::new(config));
-    if let Some(cluster) = settings.cluster {
+    if let Some(cluster) = options.cluster {
         route::init(broker, cluster, tls.routes);
     }
-    if let Some(gateways) = settings.gateways {
+    if let Some(gateways) = options.gateways {
         gateway::init(broker, gateways, tls.gateways);
     }
-    leaf::init(broker, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
-    broker.accounts.apply_imports(&settings.links);
-    settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    prepare_operators(broker, settings.operators.resolver)?;
+    leaf::init(broker, options.leafnodes, tls.leafnodes);
+    broker.accounts.apply_imports(&options.links);
+    remarks.iter().for_each(|line| tracing::warn!("{line}"));
+    prepare_operators(broker, options.operators.resolver)?;
     Ok(server)
 }
 

@@ -1,7 +1,7 @@
 //! Targets for text: JSON, the small languages inside requests and headers, JWTs and the configuration.
 
 use natterjack_conf::Source;
-use natterjack_config::{Flags, HttpUrl, Settings};
+use natterjack_config::{Flags, HttpUrl, Loaded, Options};
 use natterjack_jetstream::filestore::{ConsumerMeta, StreamMeta};
 use natterjack_jetstream::{Environment, consumer, stream};
 use natterjack_jsapi::ack::{self, AckKind, AckSubject};
@@ -172,14 +172,11 @@ pub(crate) fn config(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let (text, included) = text.split_once('\x0c').unwrap_or((&text, "a: 1"));
     let _unused = HttpUrl::parse(text);
-    let mut settings = Settings::default();
-    if settings
-        .load(text, "server.conf", &mut Included(included))
-        .is_ok()
-    {
+    let loaded = natterjack_config::load(text, "server.conf", &mut Included(included), Options::default());
+    if let Ok(Loaded { options, .. }) = loaded {
         let _unused = (
-            settings.check(),
-            natterjack_config::changes(&Settings::default().options, &settings.options),
+            natterjack_config::check(&options),
+            natterjack_config::changes(&Options::default(), &options),
         );
         let _unused =
             natterjack_config::explain(text, "server.conf", &mut Included(included), &Flags::default());

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_auth::account::Links;
 use natterjack_proto::{ServerError, encode};
 
 use crate::account::{Account, remote_connections};
@@ -15,15 +14,13 @@ use crate::{login, system};
 
 /// Makes `updated` the active configuration, and applies its accounts, exports and imports. [`revalidate_connections`]
 /// then applies it to open connections.
-pub fn activate(broker: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
+pub fn activate(broker: &Arc<Broker>, updated: ActiveConfig) {
     let previous = broker.config.load_full();
     let configured = updated.options.accounts.iter();
     let configured: Vec<_> = configured
         .map(|account| ensure_account(broker, &account.name))
         .collect();
     active_config::update_accounts(&broker.accounts, &updated.options);
-    active_config::set_leaf_node_limits(&broker.accounts, &updated);
-    active_config::set_sender_headers(&broker.accounts, &updated);
     remote_connections::subscribe_to_reports(broker);
     let is_new = |account: &Arc<Account>| account.is_placeholder.swap(false, Ordering::AcqRel);
     let added: Vec<_> = configured.into_iter().filter(is_new).collect();
@@ -31,8 +28,9 @@ pub fn activate(broker: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
         broker.accounts.set_tags_from_jwts(trust);
     }
     let jetstream_toggled = previous.options.jetstream.enabled != updated.options.jetstream.enabled;
-    broker.config.store(Arc::new(updated));
-    broker.accounts.apply_imports(links);
+    let updated = Arc::new(updated);
+    broker.config.store(Arc::clone(&updated));
+    broker.accounts.apply_imports(&updated.links);
     if let Some(jetstream) = broker.jetstream().filter(|_| !jetstream_toggled) {
         jetstream.on_config_changed(added);
     }

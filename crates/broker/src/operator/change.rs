@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 
 use natterjack_auth::jwt::Trust;
 use natterjack_auth::nkey::is_account;
-use natterjack_config::Settings;
 use natterjack_config::operator::{Folder, Resolver};
 use natterjack_config::options::Account;
 use natterjack_net::clock;
@@ -102,21 +101,23 @@ fn current_trust(broker: &Broker) -> Trust {
 
 fn activate(broker: &Arc<Broker>, trust: Trust) {
     let before = broker.config.load_full();
-    let mut settings = Settings::from(before.options.clone());
-    settings.apply_trust(Arc::new(trust), clock::unix_s());
+    let mut options = before.options.clone();
+    options.apply_trust(Arc::new(trust), clock::unix_s());
     for account in broker.accounts.all() {
         let is_known = |known: &Account| *known.name == *account.name;
         // A removed account may have streams, which are suspended.
         let was_configured = !account.is_placeholder.load(Ordering::Acquire);
-        if was_configured && is_account(&account.name) && !settings.options.accounts.iter().any(is_known) {
-            settings.options.accounts.push(Account {
+        if was_configured && is_account(&account.name) && !options.accounts.iter().any(is_known) {
+            options.accounts.push(Account {
                 name: account.name.to_string(),
                 ..Account::default()
             });
         }
     }
-    settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    let config = before.with_options(settings.options).with_trust(settings.trust);
-    activation::activate(broker, config, &settings.links);
+    options
+        .remarks
+        .drain(..)
+        .for_each(|line| tracing::warn!("{line}"));
+    activation::activate(broker, before.with_options(options));
     activation::revalidate_connections(broker);
 }

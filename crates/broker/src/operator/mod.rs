@@ -18,7 +18,7 @@ use natterjack_auth::jwt::{AccountClaims, Claims, JwtError, OperatorClaims, Trus
 pub use natterjack_config::operator::Resolver;
 use natterjack_config::operator::{Written, jetstream};
 use natterjack_config::options::AccountJetStream;
-use natterjack_config::{Settings, StartError};
+use natterjack_config::{Options, StartError};
 use natterjack_net::clock;
 use natterjack_net::files::{FileError, read_text};
 use natterjack_net::tls::Endpoint;
@@ -81,19 +81,19 @@ fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>
     Ok((token.to_owned(), claims))
 }
 
-/// Loads the operators of `settings` and their accounts.
+/// Loads the operators of `options` and their accounts.
 ///
 /// # Errors
 /// All errors, one per line.
-pub fn load_accounts(settings: &mut Settings) -> Result<(), OperatorError> {
-    let operators = settings.operators.operators.iter().map(read_operator);
+pub fn load_accounts(options: &mut Options) -> Result<(), OperatorError> {
+    let operators = options.operators.operators.iter().map(read_operator);
     let (tokens, operators) = operators.collect::<Result<(Vec<_>, Vec<_>), _>>()?;
-    if let Some(folder) = settings.operators.resolver.as_ref().and_then(Resolver::folder) {
+    if let Some(folder) = options.operators.resolver.as_ref().and_then(Resolver::folder) {
         if folder.ttl_ns > 0 {
             jwt_store::expire(folder.dir.as_ref(), Duration::from_nanos(folder.ttl_ns));
         }
         let issued_s = |token: &str| decode::<AccountClaims>(token).map_or(0, |claims| claims.issued_s);
-        let preload = &mut settings.operators.preload;
+        let preload = &mut options.operators.preload;
         for (key, token) in jwt_store::tokens(folder.dir.as_ref())? {
             // The newer of two JWTs wins.
             if preload
@@ -104,15 +104,17 @@ pub fn load_accounts(settings: &mut Settings) -> Result<(), OperatorError> {
             }
         }
     }
-    settings.trust(operators, clock::unix_s())?;
-    if let Some(trust) = &mut settings.trust {
+    options.trust(operators, clock::unix_s())?;
+    // `trust` holds these JWTs, and the options are copied for each update of an account.
+    options.operators.preload.clear();
+    if let Some(trust) = &mut options.trust {
         Arc::make_mut(trust).note_operator_tokens(tokens);
     }
     Ok(())
 }
 
-/// Copies fetched accounts into the `settings` of a reload, since no file holds them, or the cache has evicted theirs.
-pub fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
+/// Copies fetched accounts into the `options` of a reload, since no file holds them, or the cache has evicted theirs.
+pub fn retain_fetched_accounts(broker: &Broker, options: &mut Options) {
     if !matches!(
         broker.operator.resolver.get(),
         Some(Resolver::Url(_) | Resolver::Cache(_))
@@ -120,7 +122,7 @@ pub fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
         return;
     }
     let before = broker.config.load().trust.clone();
-    let (Some(before), Some(trust)) = (before, settings.trust.as_deref()) else {
+    let (Some(before), Some(trust)) = (before, options.trust.as_deref()) else {
         return;
     };
     let mut trust = trust.clone();
@@ -132,7 +134,7 @@ pub fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
             let _admitted = trust.admit(key, &tenant.token);
         }
     }
-    settings.apply_trust(Arc::new(trust), clock::unix_s());
+    options.apply_trust(Arc::new(trust), clock::unix_s());
 }
 
 /// Stores preloaded accounts in the resolver's directory, if it has one.

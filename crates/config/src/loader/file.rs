@@ -1,22 +1,13 @@
 //! Loads a configuration file into [`Options`], and collects all errors.
 
-use natterjack_auth::account::Links;
-use natterjack_conf::Source;
-use natterjack_jsapi::extensions::ConsumerPolicy;
+use std::collections::BTreeMap;
+
+use natterjack_conf::{Source, Value};
 
 use crate::loader::walk::Diagnostics;
-use crate::mqtt::Mqtt;
 use crate::options::Options;
-use crate::presentation::Presentation;
 use crate::sections::{cluster, gateways, leafnodes, links, logins, sender_header, tiers, top, websocket};
-use crate::security::logins::Logins;
-use crate::security::operator::OperatorMode;
-use crate::security::tls::Encryption;
 use crate::table::{mqtt, operator, policies, presentation, store, tls};
-use crate::topology::cluster::Cluster;
-use crate::topology::gateways::Gateways;
-use crate::topology::leafnodes::LeafNodes;
-use crate::websocket::WebSocket;
 
 /// A loaded configuration and its warnings.
 #[derive(Debug)]
@@ -35,37 +26,8 @@ pub fn load(
     text: &str,
     file: &str,
     source: &mut dyn Source,
-    options: Options,
-) -> Result<Loaded, Vec<String>> {
-    read(text, file, source, options).map(|(loaded, _)| loaded)
-}
-
-/// The sections that belong to `Settings` rather than to [`Options`].
-#[derive(Debug, Default)]
-pub(crate) struct Sections {
-    pub(crate) cluster: Option<Cluster>,
-    pub(crate) websocket: Option<WebSocket>,
-    pub(crate) mqtt: Mqtt,
-    pub(crate) gateways: Option<Gateways>,
-    pub(crate) leafnodes: Option<LeafNodes>,
-    pub(crate) links: Links,
-    pub(crate) encryption: Encryption,
-    pub(crate) operators: OperatorMode,
-    pub(crate) logins: Logins,
-    pub(crate) presentation: Presentation,
-    pub(crate) consumer_policies: Vec<ConsumerPolicy>,
-    pub(crate) tiering: tiers::Tiering,
-    pub(crate) store_verify_rate: Option<u64>,
-    pub(crate) remarks: Vec<String>,
-}
-
-/// Like [`load`], but also returns the sections that are not part of [`Options`].
-pub(crate) fn read(
-    text: &str,
-    file: &str,
-    source: &mut dyn Source,
     mut options: Options,
-) -> Result<(Loaded, Sections), Vec<String>> {
+) -> Result<Loaded, Vec<String>> {
     let mut diagnostics = Diagnostics::default();
     let (tree, notes) = natterjack_conf::parse_for_server(text, file, source, tiers::is_secret)
         .map_err(|error| vec![error.to_string()])?;
@@ -80,61 +42,60 @@ pub(crate) fn read(
     options.config_file = Some(file.to_owned());
     options.config_digest = natterjack_conf::digest(&tree);
     top::read(&tree, &mut options, &mut diagnostics);
-    let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("cluster"));
-    let mut sections = Sections {
-        cluster: block.and_then(|(_, value)| cluster::read(value, &mut diagnostics)),
-        ..Sections::default()
-    };
-    let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("gateway"));
-    sections.gateways = block.and_then(|(_, value)| gateways::read(value, &mut diagnostics));
-    let block = tree
-        .iter()
-        .find(|(name, _)| ["leafnodes", "leaf"].contains(&name.to_lowercase().as_str()));
-    if let Some((_, value)) = block {
-        sections.leafnodes = leafnodes::read(value, &mut diagnostics);
-    }
-    let block = tree
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case("accounts"));
-    if let Some((_, value)) = block {
-        sections.links = links::read(value, &options.accounts, &mut diagnostics);
-    }
-    sections.logins = logins::read(&tree, &options, &mut diagnostics);
-    sections.logins.protections = protections;
-    let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("mqtt"));
-    if let Some((_, value)) = block {
-        sections.mqtt = mqtt::read(value, &mut diagnostics);
-    }
-    for (name, value) in &tree {
-        if matches!(name.to_lowercase().as_str(), "websocket" | "ws") {
-            sections.websocket = websocket::read(value, &mut diagnostics);
-        }
-        tls::TOP.read(name, value, &mut sections.encryption, &mut diagnostics);
-        operator::TOP.read(name, value, &mut sections.operators, &mut diagnostics);
-        store::TOP.read(name, value, &mut sections.store_verify_rate, &mut diagnostics);
-        policies::TOP.read(name, value, &mut sections.consumer_policies, &mut diagnostics);
-        presentation::TOP.read(name, value, &mut sections.presentation, &mut diagnostics);
-        presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut diagnostics);
-        presentation::REPORTS.read(name, value, &mut sections.presentation, &mut diagnostics);
-    }
-    let is_operator_mode = sections.operators.is_on();
-    sections.logins.sender_subjects = sender_header::read(
-        &tree,
-        &options,
-        &sections.links,
-        is_operator_mode,
-        &mut diagnostics,
-    );
-    sections.tiering = tiers::read(&tree, &options, &mut diagnostics);
+    read_sections(&tree, &mut options, &mut diagnostics);
+    options.logins.protections = protections;
     options.unsupported = diagnostics.unsupported;
-    sections.remarks = diagnostics.remarks;
+    options.remarks.extend(diagnostics.remarks);
     if diagnostics.errors.is_empty() {
-        let loaded = Loaded {
-            options,
-            warnings: diagnostics.warnings,
-        };
-        return Ok((loaded, sections));
+        let warnings = diagnostics.warnings;
+        return Ok(Loaded { options, warnings });
     }
     diagnostics.warnings.extend(diagnostics.errors);
     Err(diagnostics.warnings)
+}
+
+/// Reads the keys that [`top::read`] skips. Several refer to the accounts and users, which must be read first.
+fn read_sections(tree: &BTreeMap<String, Value>, options: &mut Options, f: &mut Diagnostics) {
+    let block = |names: &[&str]| {
+        let found = tree
+            .iter()
+            .find(|(name, _)| names.contains(&name.to_lowercase().as_str()));
+        found.map(|(_, value)| value)
+    };
+    if let Some(value) = block(&["cluster"]) {
+        options.cluster = cluster::read(value, f);
+    }
+    if let Some(value) = block(&["gateway"]) {
+        options.gateways = gateways::read(value, f);
+    }
+    if let Some(value) = block(&["leafnodes", "leaf"]) {
+        options.leafnodes = leafnodes::read(value, f).unwrap_or_default();
+    }
+    if let Some(value) = block(&["accounts"]) {
+        options.links = links::read(value, &options.accounts, f);
+    }
+    options.logins = logins::read(tree, options, f);
+    if let Some(value) = block(&["mqtt"]) {
+        options.mqtt = mqtt::read(value, f);
+    }
+    for (name, value) in tree {
+        if matches!(name.to_lowercase().as_str(), "websocket" | "ws") {
+            options.websocket = websocket::read(value, f).filter(|block| block.port != 0);
+        }
+        tls::TOP.read(name, value, &mut options.encryption, f);
+        operator::TOP.read(name, value, &mut options.operators, f);
+        store::TOP.read(name, value, &mut options.store_verify_rate, f);
+        policies::TOP.read(name, value, &mut options.consumer_policies, f);
+        presentation::TOP.read(name, value, &mut options.presentation, f);
+        presentation::SYSLOG.read(name, value, &mut options.presentation, f);
+        presentation::REPORTS.read(name, value, &mut options.presentation, f);
+    }
+    let https_host = std::mem::take(&mut options.encryption.https_host);
+    if !https_host.is_empty() {
+        options.http_host = https_host;
+    }
+    let is_operator_mode = options.operators.is_on();
+    options.logins.sender_subjects = sender_header::read(tree, options, &options.links, is_operator_mode, f);
+    let tiering = tiers::read(tree, options, f);
+    (options.tiers, options.stream_policies) = (tiering.tiers, tiering.policies);
 }

@@ -160,7 +160,7 @@ fn check_note(note: &Note, protections: &mut Protections, f: &mut Diagnostics) {
 mod tests {
     use natterjack_conf::Source;
 
-    use crate::Settings;
+    use crate::tests::parse;
 
     /// `$V` and every include have this text, and `$OUTER` refers to `$V`.
     struct Text(&'static str);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     fn errors(config: &str, text: &'static str) -> String {
-        let loaded = Settings::default().load(config, "m.conf", &mut Text(text));
+        let loaded = parse(config, "m.conf", &mut Text(text));
         loaded.err().unwrap_or_default().join("\n")
     }
 

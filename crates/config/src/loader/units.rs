@@ -59,7 +59,8 @@ impl Diagnostics {
 mod tests {
     use natterjack_conf::NoSource;
 
-    use crate::Settings;
+    use crate::Options;
+    use crate::tests::parse;
 
     const SIZES: [&str; 6] = [
         "store_verify_rate: …",
@@ -75,11 +76,11 @@ mod tests {
         "authorization { oidc: [ { name: n, issuer: \"https://i\", audience: a, rules: [ { account: \"$G\" } ], keys_refresh: … } ] }",
     ];
 
-    fn load(place: &str, value: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(&place.replace('…', value), "u.conf", &mut NoSource);
-        settings.options.config_digest.clear();
-        loaded.map(|_| settings).map_err(|errors| errors.concat())
+    fn load(place: &str, value: &str) -> Result<Options, String> {
+        let loaded = parse(&place.replace('…', value), "u.conf", &mut NoSource);
+        let mut options = loaded.map_err(|errors| errors.concat())?;
+        options.config_digest.clear();
+        Ok(options)
     }
 
     #[test]

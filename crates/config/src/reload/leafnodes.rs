@@ -176,15 +176,12 @@ pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Settings;
+    use crate::tests::parse;
 
     fn leafs(remotes: &str, more: &str) -> LeafNodes {
         let text = format!("accounts {{ A {{}}, B {{}} }}\nleafnodes {{ remotes: [ {remotes} ]\n{more} }}");
-        let mut settings = Settings::default();
-        settings
-            .load(&text, "t.conf", &mut natterjack_conf::NoSource)
-            .unwrap();
-        settings.leafnodes.unwrap()
+        let settings = parse(&text, "t.conf", &mut natterjack_conf::NoSource).unwrap();
+        settings.leafnodes
     }
 
     #[test]

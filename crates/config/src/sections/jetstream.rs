@@ -27,10 +27,8 @@ pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Diagnostics) {
             js.enabled = true;
             f.with_mismatch_position(value, |f| {
                 for (key, value) in map {
-                    if tiers::JETSTREAM.has(key) {
-                        // `Settings` reads these.
-                        f.add_unsupported(&format!("jetstream.{}", key.to_lowercase()), value);
-                    } else if !table::BLOCK.read(key, value, js, f) {
+                    // `sections::tiers` reads the keys of tiers.
+                    if !tiers::JETSTREAM.has(key) && !table::BLOCK.read(key, value, js, f) {
                         f.unknown(key, value);
                     }
                 }

@@ -72,14 +72,12 @@ fn filters(value: &Value, f: &mut Diagnostics) -> Vec<Filter> {
 mod tests {
     use natterjack_conf::NoSource;
 
-    use crate::Settings;
+    use crate::tests::parse;
 
     /// Each account with its subjects, or the errors.
     fn load(text: &str) -> Result<Vec<String>, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(text, "s.conf", &mut NoSource);
-        loaded.map_err(|errors| errors.concat())?;
-        assert_eq!(settings.options.unsupported, []);
+        let settings = parse(text, "s.conf", &mut NoSource).map_err(|errors| errors.concat())?;
+        assert_eq!(settings.unsupported, []);
         let accounts = settings.logins.sender_subjects.iter();
         let lines = accounts.map(|(account, list)| {
             let list = list

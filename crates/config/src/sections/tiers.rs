@@ -218,7 +218,8 @@ mod tests {
     use natterjack_conf::Source;
 
     use super::*;
-    use crate::{Flags, Settings};
+    use crate::tests::parse;
+    use crate::{Flags, Options};
 
     /// Every variable is `007k`, and every included file sets `prev_key`.
     struct Numbers;
@@ -233,10 +234,8 @@ mod tests {
         }
     }
 
-    fn load(text: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(text, "t.conf", &mut Numbers);
-        loaded.map(|_| settings).map_err(|errors| errors.concat())
+    fn load(text: &str) -> Result<Options, String> {
+        parse(text, "t.conf", &mut Numbers).map_err(|errors| errors.concat())
     }
 
     fn with_tier(keys: &str) -> String {
@@ -256,7 +255,7 @@ mod tests {
             }
         }
         let settings = load(&with_tier("url: \"s3://b/x/y/\", credentials: environment")).unwrap();
-        assert!(settings.tiers[0].credentials_from_environment && settings.options.unsupported.is_empty());
+        assert!(settings.tiers[0].credentials_from_environment && settings.unsupported.is_empty());
         assert_eq!(settings.tiers[0].url.to_string(), "s3://b/x/y");
     }
 
@@ -291,7 +290,7 @@ mod tests {
         let inner = load(&format!("jetstream {{ {list}, tiers {{ cold {{ {S3} }} }} }}")).unwrap();
         assert_eq!(top.stream_policies[0].settings.local_bytes, Some(1024));
         assert_eq!(top.stream_policies, inner.stream_policies);
-        assert!(top.options.unsupported.is_empty() && inner.options.unsupported.is_empty());
+        assert!(top.unsupported.is_empty() && inner.unsupported.is_empty());
     }
 
     #[test]

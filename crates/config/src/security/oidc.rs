@@ -3,8 +3,8 @@
 use natterjack_auth::oidc::{Discovery, Provider, Url};
 
 use crate::check::StartError;
+use crate::options::Options;
 use crate::security::tls::Tls;
-use crate::settings::Settings;
 
 /// An identity provider whose access tokens log clients in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,20 +73,17 @@ impl OidcProvider {
     }
 }
 
-impl Settings {
+impl Options {
     /// Rejects operator mode, and configured users that a provider's user could be mistaken for.
     pub(crate) fn check_oidc(&self) -> Result<(), StartError> {
         if !self.logins.oidc.is_empty() && self.operators.is_on() {
             return Err(StartError("operators do not allow oidc to be configured".into()));
         }
-        let authorization = &self.options.authorization;
+        let authorization = &self.authorization;
         let websocket = self.websocket.iter().flat_map(|block| &block.user);
         let single = authorization.user.iter().chain(&self.mqtt.user).chain(websocket);
-        let of_accounts = self.options.accounts.iter().flat_map(|account| &account.users);
-        let of_leaf_nodes = self
-            .leafnodes
-            .iter()
-            .flat_map(|block| block.users.iter().chain(&block.user));
+        let of_accounts = self.accounts.iter().flat_map(|account| &account.users);
+        let of_leaf_nodes = self.leafnodes.users.iter().chain(&self.leafnodes.user);
         let listed = authorization.users.iter().chain(of_accounts).chain(of_leaf_nodes);
         for user in single.chain(listed.map(|user| &user.name)) {
             if let Some((prefix, _)) = user.split_once('/')

@@ -10,9 +10,8 @@ use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 
 use crate::check::StartError;
 use crate::http_url::HttpUrl;
-use crate::options::{Account, AccountJetStream, MessageTrace};
+use crate::options::{Account, AccountJetStream, MessageTrace, Options};
 use crate::security::tls::Tls;
-use crate::settings::Settings;
 use crate::table::operator::check_sentinel;
 
 /// A string from the configuration file, with its position.
@@ -125,10 +124,10 @@ fn fail<T>(text: impl Into<String>) -> Result<T, StartError> {
     Err(StartError(text.into()))
 }
 
-impl Settings {
+impl Options {
     /// Rejects settings that conflict with operator mode.
     fn check_operator_conflicts(&self, operators: &[Claims<OperatorClaims>]) -> Result<(), StartError> {
-        let (mode, options) = (&self.operators, &self.options);
+        let mode = &self.operators;
         if operators.is_empty() {
             return Ok(());
         }
@@ -138,10 +137,10 @@ impl Settings {
         if mode.resolver.is_none() {
             return fail("operators require an account resolver to be configured");
         }
-        if !options.accounts.is_empty() {
+        if !self.accounts.is_empty() {
             return fail("operators do not allow Accounts to be configured directly");
         }
-        if !options.authorization.users.is_empty() {
+        if !self.authorization.users.is_empty() {
             return fail("operators do not allow users to be configured directly");
         }
         if self.logins.callout.is_some() {
@@ -150,13 +149,13 @@ impl Settings {
         if !mode.trusted_keys.is_empty() {
             return fail("conflicting options for 'TrustedKeys' and 'TrustedOperators'");
         }
-        if options.no_auth_user.is_some() {
+        if self.no_auth_user.is_some() {
             return fail("no_auth_user not compatible with Trusted Operator");
         }
         if let (Some(Resolver::Url(_)), false) = (&mode.resolver, mode.preload.is_empty()) {
             return fail("resolver preloads only available for writeable resolver types MEM/DIR/CACHE_DIR");
         }
-        let is_named = !options.system_account.is_empty() || !operators[0].body.system_account.is_empty();
+        let is_named = !self.system_account.is_empty() || !operators[0].body.system_account.is_empty();
         let has_folder = mode
             .resolver
             .as_ref()
@@ -171,7 +170,7 @@ impl Settings {
             .iter()
             .map(|operator| operator.body.system_account.as_str())
             .collect();
-        let system = options.system_account.as_str();
+        let system = self.system_account.as_str();
         if !system.is_empty() && systems.iter().any(|name| !name.is_empty()) && !systems.contains(&system) {
             return fail("system_account in config and operator JWT must be identical");
         }
@@ -188,13 +187,13 @@ impl Settings {
     }
 
     /// Trusts the file's `operators`, and adds the preloaded accounts, validated at the Unix time `now_s`.
-    /// [`Settings::remarks`] lists what was ignored.
+    /// [`Options::remarks`] lists what was ignored.
     ///
     /// # Errors
     /// [`StartError`] if another setting conflicts with operator mode, or the system account is missing.
     pub fn trust(&mut self, operators: Vec<Claims<OperatorClaims>>, now_s: i64) -> Result<(), StartError> {
-        // [`Settings::check`] refuses keys that are not supported.
-        if !self.options.unsupported.is_empty() {
+        // `check` refuses keys that are not supported.
+        if !self.unsupported.is_empty() {
             return Ok(());
         }
         if !self.operators.is_on() {
@@ -209,10 +208,8 @@ impl Settings {
             self.operators.resolver = server.map(Resolver::Url);
         }
         self.check_operator_conflicts(&operators)?;
-        if let ([operator], "") = (operators.as_slice(), self.options.system_account.as_str()) {
-            self.options
-                .system_account
-                .clone_from(&operator.body.system_account);
+        if let ([operator], "") = (operators.as_slice(), self.system_account.as_str()) {
+            self.system_account.clone_from(&operator.body.system_account);
         }
         let mut trust = if operators.is_empty() {
             Trust::in_keys(&self.operators.trusted_keys)
@@ -220,12 +217,12 @@ impl Settings {
             Trust::in_operators(operators)
         };
         if !self.operators.pinned_accounts.is_empty() {
-            let system = Some(self.options.system_account.clone()).filter(|name| !name.is_empty());
+            let system = Some(self.system_account.clone()).filter(|name| !name.is_empty());
             trust = trust.pinned(self.operators.pinned_accounts.iter().cloned().chain(system));
         }
         trust = trust
             .with_sentinel(self.operators.default_sentinel.clone())
-            .with_system_account(&self.options.system_account);
+            .with_system_account(&self.system_account);
         if self
             .operators
             .resolver
@@ -233,10 +230,10 @@ impl Settings {
             .and_then(Resolver::folder)
             .is_some()
         {
-            trust = trust.with_provisional_account(&self.options.system_account);
+            trust = trust.with_provisional_account(&self.system_account);
         }
         self.add_preloaded(&mut trust, now_s);
-        let system = &self.options.system_account;
+        let system = &self.system_account;
         let is_needed = !["", "$SYS", "$G"].contains(&system.as_str());
         let may_arrive_later = self.operators.resolver.as_ref().is_some_and(Resolver::is_dynamic);
         let is_valid = |tenant: &Arc<Tenant>| tenant.claims.time_error(now_s).is_none();
@@ -281,11 +278,11 @@ impl Settings {
         self.remarks.extend(drafts.refused);
         self.remarks.extend(errors);
         self.links = links;
-        self.options.accounts = trust.tenants().map(|tenant| account(tenant)).collect();
+        self.accounts = trust.tenants().map(|tenant| account(tenant)).collect();
         // The system account's JWT may arrive later.
-        let system = &self.options.system_account;
+        let system = &self.system_account;
         if !system.is_empty() && trust.tenant(system).is_none() {
-            self.options.accounts.push(Account {
+            self.accounts.push(Account {
                 name: system.clone(),
                 ..Account::default()
             });

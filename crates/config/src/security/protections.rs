@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::check::StartError;
+use crate::options::Options;
 use crate::security::tls::Tls;
-use crate::settings::Settings;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Port {
@@ -87,7 +87,7 @@ impl Protections {
     }
 }
 
-impl Settings {
+impl Options {
     /// Records what each port demands, once the flags have been applied.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ impl Settings {
     pub fn record_protections(&mut self) -> Result<(), StartError> {
         let websocket = self.websocket.as_ref();
         let passwords = [
-            (Port::Client, self.options.authorization.password.is_some()),
+            (Port::Client, self.authorization.password.is_some()),
             (
                 Port::WebSocket,
                 websocket.is_some_and(|block| block.password.is_some()),
@@ -128,15 +128,15 @@ impl Settings {
 
     /// Whether clients must log in. The ports without users of their own share these logins.
     fn has_server_login(&self) -> bool {
-        let (options, auth) = (&self.options, &self.options.authorization);
+        let auth = &self.authorization;
         let has_users =
-            !auth.users.is_empty() || options.accounts.iter().any(|account| !account.users.is_empty());
+            !auth.users.is_empty() || self.accounts.iter().any(|account| !account.users.is_empty());
         let has_service = self.logins.callout.is_some() || !self.logins.oidc.is_empty();
         self.operators.is_on()
             || has_service
             || auth.user.is_some()
             || auth.token.is_some()
-            || (has_users && !options.names_only_the_system_account())
+            || (has_users && !self.names_only_the_system_account())
     }
 
     fn demands(&self) -> BTreeMap<Port, Demands> {
@@ -168,7 +168,8 @@ impl Settings {
                 of_users(self.mqtt.has_own_login(), self.mqtt.tls.as_ref()),
             );
         }
-        if let Some(block) = self.leafnodes.as_ref().filter(|block| block.port != 0) {
+        if self.leafnodes.port != 0 {
+            let block = &self.leafnodes;
             let has_users = block.user.is_some() || !block.users.is_empty();
             ports.insert(Port::LeafNode, of_users(has_users, block.tls.as_ref()));
         }
@@ -207,8 +208,8 @@ mod tests {
 
     /// Loads `config` with an include of `text` in place of its `…`.
     fn start(config: &str, text: &str) -> Result<Protections, String> {
-        let (mut settings, config) = (Settings::default(), config.replace('…', "include x.conf\n"));
-        settings.load(&config, "m.conf", &mut Include(text)).unwrap();
+        let config = config.replace('…', "include x.conf\n");
+        let mut settings = crate::tests::parse(&config, "m.conf", &mut Include(text)).unwrap();
         settings.record_protections().map_err(|error| error.0)?;
         Ok(settings.logins.protections)
     }

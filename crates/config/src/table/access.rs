@@ -9,7 +9,7 @@ use std::sync::Arc;
 use natterjack_auth::{Permissions, ResponseRules, User, nkey};
 use natterjack_conf::Value;
 
-use super::{Key, Reload, Section};
+use super::{Key, Reload, Section, read_elsewhere};
 use crate::loader::walk::Diagnostics;
 use crate::options::{Account, AccountJetStream, Authorization};
 use crate::sections::{accounts, authorization as read, mappings, msg_trace};
@@ -101,7 +101,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
             example: "{ issuer: ADLGEVANYDKDQ6WYXPNBEGVUURXZY4LLLK5BJPOUDN6NGNXLNH4ATPWR, auth_users: [ auth ] }",
             reload: Reload::Live,
             about: "A service that decides who may connect: see below.",
-            read: |key, value, _, f| f.add_unsupported(&format!("authorization.{key}"), value),
+            read: read_elsewhere,
         },
         Key {
             names: &["oidc"],
@@ -109,7 +109,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
             example: "[ { name: corp, issuer: \"https://login.example.com\", audience: nats, rules: [ { account: \"$G\" } ] } ]",
             reload: Reload::Live,
             about: "Identity providers whose tokens log clients in: see below.",
-            read: |_, value, _, f| f.add_unsupported("authorization.oidc", value),
+            read: read_elsewhere,
         },
         Key {
             names: &["proxy_required"],
@@ -117,7 +117,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
             example: "true",
             reload: Reload::Live,
             about: "Whether the single user, and clients with the token or an OIDC token, must come through a [trusted proxy](#proxies).",
-            read: |_, value, _, f| f.add_unsupported("authorization.proxy_required", value),
+            read: read_elsewhere,
         },
     ],
 };
@@ -168,7 +168,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             example: "{ connections: 2 }",
             reload: Reload::Live,
             about: "Rates and connections of the user: see below.",
-            read: |_, value, _, f| f.add_unsupported("authorization.users.limits", value),
+            read: read_elsewhere,
         },
         Key {
             names: &["allowed_connection_types", "connection_types", "clients"],
@@ -184,7 +184,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             example: "true",
             reload: Reload::Live,
             about: "Whether the user must come through a [trusted proxy](#proxies).",
-            read: |_, value, _, f| f.add_unsupported("authorization.users.proxy_required", value),
+            read: read_elsewhere,
         },
     ],
 };
@@ -225,7 +225,7 @@ pub(crate) static PERMISSIONS: Section<Permissions> = Section {
             example: "{ ORDERS: { read: \"orders.eu.>\", consumers: [ workers ] } }",
             reload: Reload::Live,
             about: "[Grants](grants-reference.md) by stream: the subjects to `read`, and existing `consumers` to use.",
-            read: read_with_grants,
+            read: read_elsewhere,
         },
         Key {
             names: &["buckets"],
@@ -233,7 +233,7 @@ pub(crate) static PERMISSIONS: Section<Permissions> = Section {
             example: "{ CONFIG: { read: \"dev.>\", write: dev.state } }",
             reload: Reload::Live,
             about: "Grants by key-value bucket: the keys to `read` and to `write`.",
-            read: read_with_grants,
+            read: read_elsewhere,
         },
         Key {
             names: &["objects"],
@@ -241,7 +241,7 @@ pub(crate) static PERMISSIONS: Section<Permissions> = Section {
             example: "[ FIRMWARE ]",
             reload: Reload::Live,
             about: "Grants to read these object stores.",
-            read: read_with_grants,
+            read: read_elsewhere,
         },
         Key {
             names: &["private_inbox"],
@@ -249,13 +249,10 @@ pub(crate) static PERMISSIONS: Section<Permissions> = Section {
             example: "true",
             reload: Reload::Live,
             about: "Whether subscriptions below `_INBOX.` get only the replies to this user. Grants imply it.",
-            read: read_with_grants,
+            read: read_elsewhere,
         },
     ],
 };
-
-/// [`grants::read`] reads these keys together, after `publish` and `subscribe`.
-const fn read_with_grants(_: &str, _: &Value, _: &mut Permissions, _: &mut Diagnostics) {}
 
 pub(crate) static RESPONSES: Section<ResponseRules> = Section {
     title: "allow_responses",
@@ -283,11 +280,6 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
         },
     ],
 };
-
-/// Records a key as unsupported by [`crate::Options`]. [`crate::Settings`] reads it separately.
-fn defer_to_settings(key: &str, value: &Value, _: &mut Account, f: &mut Diagnostics) {
-    f.add_unsupported(&format!("accounts.{key}"), value);
-}
 
 fn public_key(_: &str, value: &Value, _: &mut Account, f: &mut Diagnostics) {
     let key = value.as_text().unwrap_or_default();
@@ -368,7 +360,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "[ \"orders.>\" ]",
             reload: Reload::Live,
             about: "Subjects, after mappings, whose messages [name their sender](senders-and-limits.md#who-sent-a-message).",
-            read: defer_to_settings,
+            read: read_elsewhere,
         },
         Key {
             names: &["imports"],
@@ -376,7 +368,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "[]",
             reload: Reload::Live,
             about: "Subjects of other accounts: see below.",
-            read: defer_to_settings,
+            read: read_elsewhere,
         },
         Key {
             names: &["exports"],
@@ -384,7 +376,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "[]",
             reload: Reload::Live,
             about: "Subjects for other accounts: see below.",
-            read: defer_to_settings,
+            read: read_elsewhere,
         },
         Key {
             names: &["nkey"],

@@ -102,13 +102,6 @@ impl<T> Section<T> {
         self.keys.iter().any(|key| key.names.contains(&name.as_str()))
     }
 
-    /// Whether `name`, in lower case, is one of the keys and its feature is supported.
-    pub(crate) fn supports(&self, name: &str) -> bool {
-        self.keys
-            .iter()
-            .any(|key| key.names.contains(&name) && !matches!(key.reload, Reload::Unsupported))
-    }
-
     /// Reads `value` if `name` is one of the keys, ignoring case. Returns whether it is.
     pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Diagnostics) -> bool {
         let name = name.to_lowercase();
@@ -121,6 +114,9 @@ impl<T> Section<T> {
         found.is_some()
     }
 }
+
+/// The [`Read`] of a key that is parsed together with others, outside its table.
+pub(crate) const fn read_elsewhere<T>(_: &str, _: &Value, _: &mut T, _: &mut Diagnostics) {}
 
 /// Assigns `value` if it was parsed successfully.
 pub(crate) fn set<T>(into: &mut T, value: Option<T>) {

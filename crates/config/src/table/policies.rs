@@ -162,22 +162,22 @@ mod tests {
     use natterjack_conf::NoSource;
 
     use super::*;
-    use crate::Settings;
+    use crate::Options;
+    use crate::tests::parse;
 
-    fn load(policy: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(
+    fn load(policy: &str) -> Result<Options, String> {
+        parse(
             &format!("consumer_policies: [ {policy} ]"),
             "p.conf",
             &mut NoSource,
-        );
-        loaded.map(|_| settings).map_err(|errors| errors.concat())
+        )
+        .map_err(|errors| errors.concat())
     }
 
     #[test]
     fn every_example_changes_the_policy() {
         let base = load("{ max_delayed: 1 }").unwrap();
-        assert!(base.options.unsupported.is_empty());
+        assert!(base.unsupported.is_empty());
         for key in POLICY.keys {
             let other = load(&format!(
                 "{{ max_delayed: 1, {}: {} }}",

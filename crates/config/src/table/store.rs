@@ -28,13 +28,11 @@ const RATE_MIN: u64 = 1_000_000;
 mod tests {
     use natterjack_conf::NoSource;
 
-    use crate::Settings;
+    use crate::tests::parse;
 
     fn load(rate: &str) -> Result<Option<u64>, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(&format!("store_verify_rate: {rate}"), "s.conf", &mut NoSource);
-        loaded
-            .map(|_| settings.store_verify_rate)
+        parse(&format!("store_verify_rate: {rate}"), "s.conf", &mut NoSource)
+            .map(|options| options.store_verify_rate)
             .map_err(|errors| errors.concat())
     }
 

@@ -6,16 +6,16 @@ use natterjack_conf::NoSource;
 
 use super::tls::ocsp;
 use super::*;
-use crate::{Options, Settings, changes, load};
+use crate::tests::parse;
+use crate::{Options, Protections, changes};
 
-/// Loads the options from `text`, without the file name and digest.
+/// Loads the options from `text`, without what describes the file itself.
 fn options(text: &str) -> Options {
-    let loaded = load(text, "m.conf", &mut NoSource, Options::default());
-    let mut options = loaded
-        .unwrap_or_else(|errors| panic!("{text}: {errors:?}"))
-        .options;
+    let mut options =
+        parse(text, "m.conf", &mut NoSource).unwrap_or_else(|errors| panic!("{text}: {errors:?}"));
     options.config_digest.clear();
     options.config_file = None;
+    options.logins.protections = Protections::default();
     options
 }
 
@@ -69,8 +69,8 @@ fn tables_agree_with_the_server() {
     let user = "authorization { users: [ { user: a, password: b, … } ] }";
     check(&access::AUTHORIZATION, "authorization { … }");
     check(&access::USER, user);
-    check_settings(&access::limits::BLOCK, &user.replace('…', "limits: { … }"));
-    check_settings(&access::TOP, "debug: false\n…");
+    check_section(&access::limits::BLOCK, &user.replace('…', "limits: { … }"));
+    check_section(&access::TOP, "debug: false\n…");
     check(&access::PERMISSIONS, &user.replace('…', "permissions: { … }"));
     let answers = "permissions: { allow_responses: { … } }";
     check(&access::RESPONSES, &user.replace('…', answers));
@@ -82,7 +82,7 @@ fn tables_agree_with_the_server() {
         ..access::ACCOUNT_LIMITS
     };
     check(&keys(in_options), &place);
-    check_settings(&keys(of_leaf_nodes), &place);
+    check_section(&keys(of_leaf_nodes), &place);
     check(
         &access::ACCOUNT_JETSTREAM,
         &accounts.replace('_', "jetstream { … }"),
@@ -92,21 +92,9 @@ fn tables_agree_with_the_server() {
     check(&jetstream::BATCH, "jetstream { limits { batch { … } } }");
 }
 
-/// Loads the settings from `text`, with `options` reset except for the unsupported keys.
-fn settings(text: &str) -> Settings {
-    let mut settings = Settings::default();
-    let loaded = settings.load(text, "m.conf", &mut NoSource);
-    loaded.unwrap_or_else(|errors| panic!("{text}: {errors:?}"));
-    settings.options = Options {
-        unsupported: settings.options.unsupported,
-        ..Options::default()
-    };
-    settings
-}
-
-/// Like [`check`], for keys that are not part of `Options`.
-fn check_settings<T>(section: &Section<T>, place: &str) {
-    let within = |entry: &str| settings(&place.replace('…', entry));
+/// Like [`check`], for the sections that [`changes`] does not compare.
+fn check_section<T>(section: &Section<T>, place: &str) {
+    let within = |entry: &str| options(&place.replace('…', entry));
     let base = within("");
     for key in section.keys {
         let name = key.names[0];
@@ -138,7 +126,7 @@ fn check_settings<T>(section: &Section<T>, place: &str) {
 
 #[test]
 fn keys_of_tls_do_what_their_tables_say() {
-    check_settings(&tls::TOP, "debug: false\n…");
+    check_section(&tls::TOP, "debug: false\n…");
     // Skip `cert_file` and `key_file`, which are refused without each other.
     let keys = Section {
         title: "",
@@ -146,14 +134,14 @@ fn keys_of_tls_do_what_their_tables_say() {
         about: "",
         keys: &tls::BLOCK.keys[2..],
     };
-    check_settings(&keys, "tls { … }");
+    check_section(&keys, "tls { … }");
 }
 
 #[test]
 fn keys_of_ocsp_do_what_their_tables_say() {
-    check_settings(&ocsp::STAPLING, "ocsp { … }");
-    check_settings(&ocsp::CACHE, "ocsp_cache { … }");
-    check_settings(&ocsp::PEER, "tls { ocsp_peer { … } }");
+    check_section(&ocsp::STAPLING, "ocsp { … }");
+    check_section(&ocsp::CACHE, "ocsp_cache { … }");
+    check_section(&ocsp::PEER, "tls { ocsp_peer { … } }");
 }
 
 #[test]
@@ -211,9 +199,7 @@ fn invalid_ocsp_gets_nats_server_error_texts() {
             format!("{peer} conversion error: time: unknown unit \"x\" in duration \"3x\""),
         ),
     ] {
-        let errors = Settings::default()
-            .load(text, "m.conf", &mut NoSource)
-            .unwrap_err();
+        let errors = parse(text, "m.conf", &mut NoSource).unwrap_err();
         assert_eq!(errors, [format!("m.conf:{expected}")], "{text}");
     }
 }
@@ -235,7 +221,7 @@ fn the_reference_is_that_of_the_tables() {
 #[test]
 fn keys_of_callout_and_proxies_do_what_their_tables_say() {
     let known = "accounts { APP {} }\n";
-    check_settings(&logins::PROXIES, &format!("{known}proxies {{ … }}"));
+    check_section(&logins::PROXIES, &format!("{known}proxies {{ … }}"));
     // Skip the required keys, which are always present.
     let keys = |keys| Section {
         title: "",
@@ -245,16 +231,16 @@ fn keys_of_callout_and_proxies_do_what_their_tables_say() {
     };
     let needed = "issuer: ADLGEVANYDKDQ6WYXPNBEGVUURXZY4LLLK5BJPOUDN6NGNXLNH4ATPWR, auth_users: [ a ]";
     let place = format!("{known}authorization {{ auth_callout {{ {needed}, … }} }}");
-    check_settings(&keys(&logins::CALLOUT.keys[1..2]), &place);
-    check_settings(&keys(&logins::CALLOUT.keys[3..]), &place);
+    check_section(&keys(&logins::CALLOUT.keys[1..2]), &place);
+    check_section(&keys(&logins::CALLOUT.keys[3..]), &place);
 }
 
 #[test]
 fn keys_of_oidc_do_what_their_tables_say() {
     let provider = "name: a, issuer: \"https://example.com\", audience: a, rules: [ { account: \"$G\"\n% } ]";
     let place = format!("accounts {{ APP {{}} }}\nauthorization {{ oidc: [ {{ {provider}\n& }} ] }}");
-    check_settings(&access::oidc::PROVIDER, &place.replace('%', "").replace('&', "…"));
-    check_settings(&access::oidc::RULE, &place.replace('%', "…").replace('&', ""));
+    check_section(&access::oidc::PROVIDER, &place.replace('%', "").replace('&', "…"));
+    check_section(&access::oidc::RULE, &place.replace('%', "…").replace('&', ""));
 }
 
 #[test]
@@ -277,9 +263,7 @@ fn invalid_callouts_get_nats_server_error_texts() {
             "m.conf:1:23: invalid proxy key \"x\"",
         ),
     ] {
-        let errors = Settings::default()
-            .load(text, "m.conf", &mut NoSource)
-            .unwrap_err();
+        let errors = parse(text, "m.conf", &mut NoSource).unwrap_err();
         assert_eq!(errors, [expected], "{text}");
     }
 }
@@ -290,7 +274,7 @@ fn keys_of_websockets_do_what_their_tables_say() {
         (&websocket::BLOCK, "websocket { port: 1\n… }"),
         (&websocket::LOGIN, "websocket { port: 1, authorization { … } }"),
     ] {
-        let within = |entry: &str| settings(&place.replace('…', entry)).websocket;
+        let within = |entry: &str| options(&place.replace('…', entry)).websocket;
         let base = within("");
         for key in section.keys {
             let name = key.names[0];
@@ -321,9 +305,9 @@ fn keys_of_operator_mode_are_read() {
             continue;
         }
         for spelling in key.names {
-            let read = settings(&format!("{spelling}: {}", key.example));
-            assert_ne!(read.operators, Settings::default().operators, "{spelling}");
-            assert_eq!(read.options.unsupported, [], "{spelling}");
+            let read = options(&format!("{spelling}: {}", key.example));
+            assert_ne!(read.operators, Options::default().operators, "{spelling}");
+            assert_eq!(read.unsupported, [], "{spelling}");
         }
     }
 }
@@ -350,9 +334,7 @@ fn invalid_operator_mode_gets_nats_server_error_texts() {
              state=[FULL|CACHE])",
         ),
     ] {
-        let errors = Settings::default()
-            .load(text, "m.conf", &mut NoSource)
-            .unwrap_err();
+        let errors = parse(text, "m.conf", &mut NoSource).unwrap_err();
         assert_eq!(errors, [format!("m.conf:{expected}")], "{text}");
     }
 }
@@ -360,7 +342,7 @@ fn invalid_operator_mode_gets_nats_server_error_texts() {
 #[test]
 fn keys_of_clusters_leaf_nodes_and_gateways_are_read() {
     fn check<T>(section: &Section<T>, place: &str) {
-        let within = |entry: &str| settings(&place.replace('…', entry));
+        let within = |entry: &str| options(&place.replace('…', entry));
         let base = within("");
         for key in section.keys {
             let name = key.names[0];
@@ -388,16 +370,16 @@ fn keys_of_clusters_leaf_nodes_and_gateways_are_read() {
 
 #[test]
 fn keys_of_the_log_and_console_do_what_their_tables_say() {
-    let base = settings("debug: false").presentation;
+    let base = options("debug: false").presentation;
     for key in presentation::TOP.keys.iter().chain(presentation::REPORTS.keys) {
         let name = key.names[0];
-        assert_eq!(settings(&format!("{name}: {}", key.default)).presentation, base);
-        let other = settings(&format!("{name}: {}", key.example));
-        assert_eq!(other.options.unsupported, []);
+        assert_eq!(options(&format!("{name}: {}", key.default)).presentation, base);
+        let other = options(&format!("{name}: {}", key.example));
+        assert_eq!(other.unsupported, []);
         let line = format!("Reloaded: {name} = {}", key.example);
         assert_eq!(base.changes(&other.presentation), [line]);
     }
-    let errors = Settings::default().load("log_format: xml", "m.conf", &mut NoSource);
+    let errors = parse("log_format: xml", "m.conf", &mut NoSource);
     assert_eq!(
         errors.unwrap_err(),
         ["m.conf:1:0: log_format must be 'text' or 'json'"]

@@ -163,18 +163,19 @@ impl Gateways {
 #[cfg(test)]
 mod tests {
     use super::Gateways;
-    use crate::Settings;
+    use crate::{Loaded, Options, load};
 
-    fn read(text: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let warnings = settings
-            .load(text, "g.conf", &mut natterjack_conf::NoSource)
-            .map_err(|errors| errors.join("\n"))?;
+    fn read(text: &str) -> Result<Options, String> {
+        let loaded = load(text, "g.conf", &mut natterjack_conf::NoSource, Options::default());
+        let Loaded {
+            options: mut settings,
+            warnings,
+        } = loaded.map_err(|errors| errors.join("\n"))?;
         if let Some(warning) = warnings.into_iter().next() {
             return Err(warning);
         }
         settings.name_cluster();
-        settings.check().map_err(|error| error.0)?;
+        crate::check(&settings).map_err(|error| error.0)?;
         Ok(settings)
     }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use natterjack_config::operator::Resolver;
-use natterjack_config::{Encryption, Settings, Tls, WebSocket};
+use natterjack_config::{Encryption, Options, Tls, WebSocket};
 use natterjack_tls::{server_name, verify_host};
 use parking_lot::Mutex;
 use rustls::client::ResolvesClientCert;
@@ -101,7 +101,7 @@ impl LoadedTls {
     ///
     /// # Errors
     /// A block cannot be loaded; the text names the block and the cause.
-    pub fn new(settings: &Settings) -> Result<Self, LoadError> {
+    pub fn new(settings: &Options) -> Result<Self, LoadError> {
         let load = |tls: &Option<Tls>, is_for_servers| {
             let endpoint = tls.as_ref().map(|tls| {
                 Endpoint::new(tls, is_for_servers).map_err(|error| match tls.place.as_str() {
@@ -141,7 +141,6 @@ impl LoadedTls {
                     .extend(endpoint.map(|endpoint| (remote.name.clone(), endpoint)));
             }
         }
-        let leafnodes = settings.leafnodes.as_ref().map(|leafnodes| &leafnodes.tls);
         let loaded = Self {
             clients: ClientTls {
                 endpoint: load(&encryption.tls, false)?,
@@ -152,7 +151,7 @@ impl LoadedTls {
             gateways,
             routes: load(cluster.unwrap_or(&None), true)?,
             resolver: load(&resolver, true)?.map(Arc::new),
-            leafnodes: load(leafnodes.unwrap_or(&None), false)?,
+            leafnodes: load(&settings.leafnodes.tls, false)?,
         };
         if !loaded.endpoints().is_empty() || uses_https || has_tls_remote(settings) {
             seed_random();
@@ -300,8 +299,8 @@ fn seed_random() {
     let _reported_by_handshakes = aws_lc_rs::default_provider().secure_random.fill(&mut [0]);
 }
 
-fn has_tls_remote(settings: &Settings) -> bool {
-    let mut remotes = settings.leafnodes.iter().flat_map(|leafnodes| &leafnodes.remotes);
+fn has_tls_remote(settings: &Options) -> bool {
+    let mut remotes = settings.leafnodes.remotes.iter();
     remotes.any(|remote| remote.tls.is_some() || remote.urls.iter().any(|url| url.tls))
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use natterjack_broker::ocsp::staple::Stapler;
-use natterjack_config::Settings;
+use natterjack_config::Options;
 use natterjack_net::descriptors;
 use natterjack_net::log::{self, FATAL, Logger};
 use natterjack_net::tls::LoadedTls;
@@ -44,13 +44,13 @@ fn fatal(error: impl std::fmt::Display) -> ExitCode {
 }
 
 pub(crate) fn run(source: ConfigSource) -> ExitCode {
-    let (settings, tls) = match source.load() {
+    let (options, tls) = match source.load() {
         Ok(loaded) => loaded,
         Err(error) => return fail(error),
     };
     descriptors::raise_limit();
     disable_core_dumps();
-    match Logger::new(&settings.options.logging, &settings.presentation) {
+    match Logger::new(&options.logging, &options.presentation) {
         Ok(logger) => logger.install(),
         Err(error) => return fail(error),
     }
@@ -58,11 +58,11 @@ pub(crate) fn run(source: ConfigSource) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fatal(error),
     };
-    let staplers = match runtime.block_on(startup::fetch_staples(&settings, &tls)) {
+    let staplers = match runtime.block_on(startup::fetch_staples(&options, &tls)) {
         Ok(staplers) => staplers,
         Err(error) => return fail(error),
     };
-    match runtime.block_on(serve(settings, tls, staplers, source)) {
+    match runtime.block_on(serve(options, tls, staplers, source)) {
         // This waits for blocking tasks.
         Ok(Exit::Graceful(_deadline)) => drop(runtime),
         Ok(Exit::DuringStart) => runtime.shutdown_background(),
@@ -73,13 +73,13 @@ pub(crate) fn run(source: ConfigSource) -> ExitCode {
 
 /// Runs the server from start-up to shutdown. Signals are handled throughout.
 async fn serve(
-    settings: Settings,
+    options: Options,
     tls: LoadedTls,
     staplers: Vec<Stapler>,
     source: ConfigSource,
 ) -> Result<Exit, StartError> {
     let mut signals = Signals::new()?;
-    let server = startup::prepare(settings, tls, source, Program::Binary)?;
+    let server = startup::prepare(options, tls, source, Program::Binary)?;
     signals.stop_on(Arc::clone(&server.broker.shutdown_requested));
     let starting = Arc::clone(&server);
     let mut starting = tokio::task::spawn_blocking(move || startup::recover(&starting));

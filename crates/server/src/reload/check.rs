@@ -4,7 +4,7 @@ use natterjack_broker::active_config::ActiveConfig;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::operator;
 use natterjack_config::cluster::Cluster;
-use natterjack_config::{Gateways, Settings, WebSocket, changes};
+use natterjack_config::{Gateways, Options, WebSocket, changes};
 
 use super::{ReloadError, unsupported};
 
@@ -25,8 +25,8 @@ impl<'a> Links<'a> {
     }
 
     /// Rejects changes to these blocks that need a restart.
-    pub(super) fn check(&self, updated: &mut Settings) -> Result<(), ReloadError> {
-        if !is_same_cluster(self.cluster, updated) {
+    pub(super) fn check(&self, updated: &Options) -> Result<(), ReloadError> {
+        if !is_same_cluster(self.cluster, updated.cluster.clone()) {
             return Err(ReloadError::BlockChanged("cluster"));
         }
         if !is_same_websocket(self.websocket, updated.websocket.as_ref()) {
@@ -37,7 +37,7 @@ impl<'a> Links<'a> {
 }
 
 /// Checks that a server that was started with `previous` can reload `updated`.
-pub(crate) fn between(previous: &Settings, mut updated: Settings) -> Result<(), ReloadError> {
+pub(crate) fn between(previous: &Options, updated: &Options) -> Result<(), ReloadError> {
     let protections = &previous.logins.protections;
     protections
         .check_reload(&updated.logins.protections)
@@ -47,10 +47,12 @@ pub(crate) fn between(previous: &Settings, mut updated: Settings) -> Result<(), 
         websocket: previous.websocket.as_ref(),
         gateways: previous.gateways.as_ref(),
     };
-    links.check(&mut updated)?;
-    let [before, after] = [previous, &updated].map(|settings| settings.leafnodes.clone().unwrap_or_default());
-    before.changes(&after).map_err(unsupported)?;
-    changes(&previous.options, &updated.options).map_err(unsupported)?;
+    links.check(updated)?;
+    previous
+        .leafnodes
+        .changes(&updated.leafnodes)
+        .map_err(unsupported)?;
+    changes(previous, updated).map_err(unsupported)?;
     operator::check_unchanged(
         previous.trust.as_deref(),
         previous.operators.resolver.as_ref(),
@@ -68,8 +70,8 @@ pub(crate) fn between(previous: &Settings, mut updated: Settings) -> Result<(), 
 
 /// Whether the cluster block is unchanged, apart from what `route::reload` applies. Certificates may change, and
 /// apply to new routes. TLS cannot be turned on or off, since all servers must agree on it.
-fn is_same_cluster(previous: Option<&Cluster>, updated: &mut Settings) -> bool {
-    match (previous, &mut updated.cluster) {
+fn is_same_cluster(previous: Option<&Cluster>, mut updated: Option<Cluster>) -> bool {
+    match (previous, &mut updated) {
         (None, None) => true,
         (None, Some(updated)) => updated.port == 0,
         (Some(previous), Some(updated)) if updated.tls.is_some() == previous.tls.is_some() => {

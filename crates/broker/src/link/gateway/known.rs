@@ -174,11 +174,13 @@ mod tests {
 
     fn known() -> KnownClusters {
         let text = "gateway { name: A, port: 1, gateways: [ { name: A, url: \"h:1\" }, { name: B, url: \"b:1\" } ] }";
-        let mut settings = natterjack_config::Settings::default();
-        settings
-            .load(text, "g.conf", &mut natterjack_conf::NoSource)
-            .unwrap();
-        KnownClusters::new("A", &settings.gateways.unwrap().remotes)
+        let loaded = natterjack_config::load(
+            text,
+            "g.conf",
+            &mut natterjack_conf::NoSource,
+            natterjack_config::Options::default(),
+        );
+        KnownClusters::new("A", &loaded.unwrap().options.gateways.unwrap().remotes)
     }
 
     fn addresses(known: &KnownClusters, cluster: &str) -> Vec<String> {

@@ -82,7 +82,8 @@ struct Task {
 /// Creates the link for a new leaf node connection, whose handshake may take `timeout_ns`.
 pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
     let limits = &broker.options.limits;
-    let block = Arc::clone(&broker.config.load().leafnodes);
+    let config = broker.config.load();
+    let block = &config.leafnodes;
     let timers = remote::Timers {
         ping_interval_ns: block.pings.interval_ns.unwrap_or(limits.ping_interval_ns),
         ping_max: block.pings.max.unwrap_or(limits.ping_max),

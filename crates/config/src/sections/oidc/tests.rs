@@ -2,16 +2,14 @@
 
 use natterjack_conf::NoSource;
 
-use crate::Settings;
+use crate::tests::parse;
 
 const PROVIDER: &str = "name: corp, issuer: \"https://login.example.com\", audience: nats";
 
 /// The errors of a file, one a line.
 fn errors(text: &str) -> String {
-    let mut settings = Settings::default();
-    match settings.load(text, "m.conf", &mut NoSource) {
-        Ok(_) => settings
-            .check()
+    match parse(text, "m.conf", &mut NoSource) {
+        Ok(options) => crate::check(&options)
             .err()
             .map(|error| error.to_string())
             .unwrap_or_default(),

@@ -166,19 +166,18 @@ mod tests {
     use natterjack_conf::NoSource;
     use natterjack_grants::Caller;
 
-    use crate::Settings;
+    use crate::Options;
+    use crate::tests::parse;
 
-    fn load(text: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(text, "g.conf", &mut NoSource);
-        loaded.map(|_| settings).map_err(|errors| errors.concat())
+    fn load(text: &str) -> Result<Options, String> {
+        parse(text, "g.conf", &mut NoSource).map_err(|errors| errors.concat())
     }
 
     fn permissions(block: &str) -> Result<Permissions, String> {
         let settings = load(&format!(
             "authorization {{ users: [ {{ user: a, permissions: {{ {block} }} }} ] }}"
         ))?;
-        let user = &settings.options.authorization.users[0];
+        let user = &settings.authorization.users[0];
         Ok(user.permissions.as_deref().unwrap().clone())
     }
 
@@ -264,7 +263,7 @@ mod tests {
             }}"
         );
         let settings = load(&text).unwrap();
-        let (global, account) = (&settings.options.authorization, &settings.options.accounts[0]);
+        let (global, account) = (&settings.authorization, &settings.accounts[0]);
         for own in [
             &global.default_permissions,
             &global.users[0].permissions,

@@ -80,12 +80,11 @@ pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Limits {
 mod tests {
     use natterjack_conf::NoSource;
 
-    use crate::Settings;
+    use crate::Options;
+    use crate::tests::parse;
 
-    fn load(text: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
-        let loaded = settings.load(text, "l.conf", &mut NoSource);
-        loaded.map(|_| settings).map_err(|errors| errors.concat())
+    fn load(text: &str) -> Result<Options, String> {
+        parse(text, "l.conf", &mut NoSource).map_err(|errors| errors.concat())
     }
 
     #[test]
@@ -97,7 +96,7 @@ mod tests {
                                       {{ user: c, nkey: \"\", limits: {{ messages_per_second: 5 }} }} ] }} }}"
         ))
         .unwrap();
-        assert_eq!(settings.options.unsupported, []);
+        assert_eq!(settings.unsupported, []);
         let limits = &settings.logins.user_limits;
         assert_eq!(limits.keys().collect::<Vec<_>>(), [key, "a", "c"]);
         assert_eq!(limits["a"].bytes_per_second.unwrap().get(), 65_536);

@@ -47,7 +47,7 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
     )?;
     let mut export = Export::new(&to);
     if is_member {
-        export.write_replicas(&from, options.clone()).await?;
+        Box::pin(export.write_replicas(&from, options.clone())).await?;
     }
     if !accounts.is_empty() {
         let host = start_host(new_host(&from, options, accounts.into_iter().collect())?).await?;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use natterjack_broker::broker::Broker;
 use natterjack_config::Flags;
+use natterjack_config::mqtt::Mqtt;
 use natterjack_config::options::{Account, Options, Sync};
 use natterjack_jetstream::meta::Meta;
 use natterjack_jetstream_server::migration::{nats_store, unfinished};
@@ -122,15 +123,13 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
         _ => return None,
     };
     let result = parse(name, rest).and_then(|parsed| {
-        let options = ConfigSource::command_line(Flags::with_config(parsed.config.clone()))
-            .settings()?
-            .options;
+        let options = ConfigSource::command_line(Flags::with_config(parsed.config.clone())).options()?;
         runtime()?.block_on(async {
             if is_import {
                 let (import, never) = (parsed.import(), std::future::pending());
                 Box::pin(import::run(&import, options, Report::default(), never)).await
             } else {
-                export::run(&parsed, options).await
+                Box::pin(export::run(&parsed, options)).await
             }
         })
     });
@@ -189,6 +188,15 @@ fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<A
             ..Account::default()
         })
         .collect();
+    // The tools only copy a store: they must not reach a bucket, verify messages, or apply the limits of account JWTs.
+    let options = Options {
+        tiers: Vec::new(),
+        stream_policies: Vec::new(),
+        store_verify_rate: None,
+        trust: None,
+        mqtt: Mqtt::default(),
+        ..options
+    };
     Broker::new(options, GIT_COMMIT)
         .map(Host::new)
         .map_err(MigrateError::jetstream)
@@ -260,5 +268,18 @@ mod tests {
             let error = parse("import", &words(line)).unwrap_err();
             assert_eq!(format!("import: {error}"), expected, "{line}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_tools_use_no_tier() {
+        let text =
+            "jetstream { tiers { cold { url: \"s3://b\", access_key_id: a, secret_access_key: b, key: c } } }
+            stream_policies: [ { stream: S, tier: cold } ]";
+        let loaded =
+            natterjack_config::load(text, "a.conf", &mut natterjack_conf::NoSource, Options::default());
+        let options = loaded.unwrap().options;
+        assert_eq!((options.tiers.len(), options.stream_policies.len()), (1, 1));
+        let host = new_host(Path::new("store"), options, Vec::new()).unwrap();
+        assert!(host.options().tiers.is_empty() && host.options().stream_policies.is_empty());
     }
 }

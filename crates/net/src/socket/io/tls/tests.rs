@@ -1,6 +1,6 @@
 //! Two ends of an encrypted connection in one process.
 
-use natterjack_config::Settings;
+use natterjack_config::Options;
 use rcgen::generate_simple_self_signed;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
@@ -23,11 +23,13 @@ async fn pair() -> (Io, Io) {
         file("key.pem", generated.signing_key.serialize_pem()),
     );
     let text = format!("cluster {{ tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {cert:?} }} }}");
-    let mut settings = Settings::default();
-    settings
-        .load(&text, "a.conf", &mut natterjack_conf::NoSource)
-        .unwrap();
-    let endpoint = LoadedTls::new(&settings).unwrap().routes.unwrap();
+    let loaded = natterjack_config::load(
+        &text,
+        "a.conf",
+        &mut natterjack_conf::NoSource,
+        Options::default(),
+    );
+    let endpoint = LoadedTls::new(&loaded.unwrap().options).unwrap().routes.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());

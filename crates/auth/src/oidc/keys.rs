@@ -68,7 +68,6 @@ pub enum PublicKey {
 
 /// A signature to verify. The algorithm fits the key.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct Signature<'a> {
     /// The token's algorithm.
     pub algorithm: Algorithm,

@@ -350,3 +350,17 @@ fn remote_syslog_wins_and_needs_a_known_scheme() {
     );
     assert!(address("remote_syslog: \"h:514\"").is_err());
 }
+
+#[test]
+fn the_login_of_a_route_url_is_percent_decoded() {
+    for (written, expected) in [
+        ("a%40b%C3%A9", "a@bé"),
+        ("%zz%4", "%zz%4"),
+        ("%+1+", "%+1+"),
+        ("%ff", "\u{fffd}"),
+    ] {
+        let url = cluster::RouteUrl::parse(&format!("nats://{written}:{written}@h:1")).unwrap();
+        assert_eq!(url.user.as_deref(), Some(expected));
+        assert_eq!(url.password.unwrap().expose(), expected);
+    }
+}

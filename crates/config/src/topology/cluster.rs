@@ -1,6 +1,7 @@
 //! Cluster configuration: the route listener, the routes to solicit, and their options.
 
 use natterjack_auth::SubjectRules;
+use percent_encoding::percent_decode_str;
 
 use crate::options::Secret;
 use crate::security::tls::Tls;
@@ -65,11 +66,9 @@ impl RouteUrl {
         if host.trim_matches(':').is_empty() || host.contains(|c: char| c.is_whitespace() || c == '"') {
             return None;
         }
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (user, password) = match login.map(|login| login.split_once(':').unwrap_or((login, ""))) {
-            Some((user, password)) => (
-                Some(percent_decode(user)),
-                Some(Secret::new(percent_decode(password))),
-            ),
+            Some((user, password)) => (Some(decode(user)), Some(Secret::new(decode(password)))),
             None => (None, None),
         };
         Some(Self {
@@ -96,29 +95,6 @@ pub(crate) fn address(host: &str, port: u16) -> String {
     } else {
         format!("{host}:{port}")
     }
-}
-
-/// Decodes percent escapes such as `%41`; invalid ones are kept as they are.
-fn percent_decode(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, left @ ..] = rest {
-        let escaped = (*first == b'%')
-            .then(|| left.get(..2))
-            .flatten()
-            .and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        match escaped {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &left[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = left;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// A compression mode for connections between servers.

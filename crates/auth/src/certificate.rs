@@ -25,7 +25,6 @@ const GO_ORDER: [&str; 9] = [
 const SINGLE_VALUED: [&str; 2] = ["2.5.4.3", "2.5.4.5"];
 const DOMAIN_COMPONENT: &str = "0.9.2342.19200300.100.1.25";
 /// How [`Directory::user_of_certificate`] reports a match of the subject without the attributes that Go does not know.
-#[doc(hidden)]
 pub const BY_SHORT_SUBJECT: &str = "certificate subject";
 
 /// An attribute of a certificate's subject.
@@ -69,7 +68,6 @@ impl CertificateNames {
     }
 
     /// Whether the subject has an attribute that its short form leaves out, such as `DC`.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_long_subject(&self) -> bool {
         let mut attributes = self.subject.iter().flatten();

@@ -14,28 +14,21 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod access;
 pub mod account;
 pub mod authenticate;
 pub mod authorize;
 pub mod certificate;
-mod compat;
 pub mod creds;
-#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod jwt;
-#[doc(hidden)]
 pub mod limits;
-#[doc(hidden)]
 pub mod listener;
 pub mod nkey;
-#[doc(hidden)]
 pub mod oidc;
 pub mod password;
 pub mod permissions;
 pub mod proxy;
-#[doc(hidden)]
 pub mod users;
 
 pub use authenticate::{

@@ -211,7 +211,6 @@ impl Listener<'_> {
 
     /// Whether the `grant` for `attempt` rests on a password, token, signature or JWT of the client's. Not so for the
     /// `no_auth_user`, the `default_sentinel`, a user without a password, or a certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_verified_secret(&self, attempt: &Attempt<'_>, grant: &Grant) -> bool {
         let (users, credentials) = (self.users, &attempt.credentials);

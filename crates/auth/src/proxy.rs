@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use crate::User;
 use crate::nkey;
 
-pub use crate::compat::Passage;
-
 /// Trusted proxies, and the clients that must come through one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]

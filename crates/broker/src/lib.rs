@@ -8,7 +8,6 @@
 //!
 //! The tasks of client connections are in `natterjack-frontend`. This crate reaches the layers above only through the
 //! traits `JetStreamHooks`, `PeerHooks` and `RequestHandlers`.
-#![doc(hidden)]
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 pub mod account;

@@ -28,7 +28,6 @@ mod value;
 pub use decode::decode;
 pub use digest::{digest, json};
 pub use error::Error;
-#[doc(hidden)]
 pub use notes::{Note, Reference};
 pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse, parse_for_server};
 pub use source::{NoSource, Source, include_path};

@@ -45,7 +45,6 @@ pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap
 ///
 /// # Errors
 /// As for [`parse`].
-#[doc(hidden)]
 pub fn parse_for_server(
     text: &str,
     file: &str,

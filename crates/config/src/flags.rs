@@ -394,7 +394,6 @@ impl Flags {
     }
 
     /// The configuration file of `--test_reload`.
-    #[doc(hidden)]
     #[must_use]
     pub fn reload_target(&self) -> Option<&str> {
         self.last(Id::TestReload)

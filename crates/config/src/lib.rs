@@ -41,15 +41,12 @@ pub use http_url::HttpUrl;
 pub use loader::file::{Loaded, load};
 pub use options::{Options, Sync};
 pub use presentation::Presentation;
-#[doc(hidden)]
 pub use redact::redact_url;
 pub use reload::{NotReloadable, changes};
 pub use security::logins::{self, Logins};
 pub use security::ocsp;
-#[doc(hidden)]
 pub use security::oidc;
 pub use security::operator::{self, OperatorMode};
-#[doc(hidden)]
 pub use security::protections::Protections;
 pub use security::tls::{self, Encryption, Tls};
 pub use settings::Settings;

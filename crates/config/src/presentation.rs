@@ -4,7 +4,6 @@ use crate::table::presentation::{REPORTS, SYSLOG, TOP};
 
 /// Where a syslog daemon listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum SyslogAddress {
     /// The socket of this machine's daemon.
     Local,
@@ -66,7 +65,6 @@ impl Presentation {
 
     /// Whether to log the failed connection attempt number `attempt` (counted from 1) to another server.
     #[must_use]
-    #[doc(hidden)]
     pub fn reports_failure(&self, attempt: u32, is_reconnect: bool) -> bool {
         let every = if is_reconnect {
             self.reconnect_reports
@@ -80,7 +78,6 @@ impl Presentation {
     ///
     /// # Errors
     /// `remote_syslog` is not a `udp`, `tcp` or `unix` URL.
-    #[doc(hidden)]
     pub fn syslog_address(&self) -> Result<Option<SyslogAddress>, String> {
         if self.remote_syslog.is_empty() {
             return Ok(self.syslog.then_some(SyslogAddress::Local));

@@ -130,7 +130,6 @@ impl WebSocket {
     /// Whether the cookies of a request that has passed [`Self::check_origin`] may log it in. A browser also sends them
     /// for the pages of other sites. `fetch_site` is the `Sec-Fetch-Site` header, which not every browser sends for a
     /// WebSocket, and `hosts` are the names by which the request has reached this server or its proxy.
-    #[doc(hidden)]
     #[must_use]
     pub fn trusts_cookies(&self, origin: &str, fetch_site: &str, hosts: &[&str]) -> bool {
         let is_checked = self.same_origin || !self.allowed_origins.is_empty();

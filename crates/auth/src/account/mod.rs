@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 
 pub use export::{Export, Latency, Responses};
 pub use import::{Import, ServiceImport, StreamImport};
-#[doc(hidden)]
 pub use senders::{SenderSubjects, has_no_sender};
 
 /// Whether an export or import is a stream or a service.

@@ -46,7 +46,6 @@ fn add_missing(list: &mut Vec<Filter>, subjects: &[Vec<u8>]) {
 impl Links {
     /// Adds to `subjects` every account whose messages can reach one of its accounts through imports. `mappings` returns an
     /// account's subject mappings, which also apply to requests from other accounts.
-    #[doc(hidden)]
     pub fn extend_sender_subjects<'a>(
         &self,
         subjects: &mut SenderSubjects,

@@ -22,9 +22,6 @@ use crate::authenticate::GLOBAL_ACCOUNT;
 use crate::nkey::{self, ServerKeys};
 use crate::{Identity, Permissions, Rule, User};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Home, Question, without_asking};
-
 /// Subject of the requests, in the service's account.
 pub const SUBJECT: &str = "$SYS.REQ.USER.AUTH";
 /// Header that carries the server's public curve key if the request is encrypted.

@@ -35,8 +35,5 @@ pub use token::{Body, Claims, JwtError, decode, decode_any, extract_token, writt
 pub use trust::{OperatorClaims, Tenant, Trust};
 pub use user::{Hours, ResponseClaims, UserClaims};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::in_text;
-
 #[cfg(test)]
 mod tests;

@@ -214,7 +214,6 @@ impl Trust {
     }
 
     /// Accepts users signed by the account `key` itself until its JWT is known, so that they can make the first push.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_provisional_account(mut self, key: &str) -> Self {
         let mut claims = Claims::<AccountClaims>::default();

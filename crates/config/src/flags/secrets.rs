@@ -43,7 +43,6 @@ pub(super) fn check_present(id: Id, name: &str, value: &str, is_joined: bool) ->
 }
 
 /// Returns `args` without users, passwords and tokens, also those in URLs.
-#[doc(hidden)]
 #[must_use]
 pub fn redacted(args: &[String]) -> Vec<String> {
     let mut pending = None;

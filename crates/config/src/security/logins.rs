@@ -18,7 +18,6 @@ pub struct Logins {
     /// The auth callout service, if there is one.
     pub callout: Option<Arc<Callout>>,
     /// The identity providers whose tokens log clients in.
-    #[doc(hidden)]
     pub oidc: Vec<OidcProvider>,
     /// Trusted proxies, and the clients that must come through one.
     pub proxies: Proxies,
@@ -27,14 +26,11 @@ pub struct Logins {
     /// Whether `max_connections` is 0 or negative, which admits no client.
     pub refuses_clients: bool,
     /// The `limits` of configured users, by name or public key.
-    #[doc(hidden)]
     pub user_limits: BTreeMap<String, Limits>,
     /// The subjects that get sender headers, by account: those in its `sender_header`, and those that an import
     /// connects to a listed subject of another account.
-    #[doc(hidden)]
     pub sender_subjects: SenderSubjects,
     /// What a reload must not remove.
-    #[doc(hidden)]
     pub protections: Protections,
 }
 

@@ -92,7 +92,6 @@ impl Options {
     ///
     /// # Errors
     /// A port is open to anybody, although the configuration has the beginning of a login for it.
-    #[doc(hidden)]
     pub fn record_protections(&mut self) -> Result<(), StartError> {
         let websocket = self.websocket.as_ref();
         let passwords = [

@@ -13,7 +13,6 @@ const DEFAULT_PORT: u16 = 6222;
 /// The default number of routes to each other server.
 const DEFAULT_POOL_SIZE: usize = 3;
 /// The maximum ping interval of a route, in nanoseconds, regardless of the configuration.
-#[doc(hidden)]
 pub const PING_INTERVAL_NS_MAX: u64 = 30 * SECOND_NS;
 
 /// The URL of another server's route, gateway or leaf node listener.

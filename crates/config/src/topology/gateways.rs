@@ -90,7 +90,6 @@ impl Remote {
 
 impl Gateways {
     /// Longest ping interval, nanoseconds.
-    #[doc(hidden)]
     pub const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
 
     /// Whether the gateway is enabled. nats-server ignores a block that has neither a name nor a port.

@@ -215,7 +215,6 @@ impl Remote {
     /// Whether `other` connects the same account to the same URLs with the same login. This identifies a remote across
     /// reloads, and no two of a configuration may be the same.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_same_hub(&self, other: &Self) -> bool {
         self.urls == other.urls
             && self.local_account() == other.local_account()
@@ -223,7 +222,6 @@ impl Remote {
     }
 
     /// Its URLs, without credentials.
-    #[doc(hidden)]
     #[must_use]
     pub fn redacted_urls(&self) -> Vec<String> {
         self.urls.iter().map(Self::redacted_url).collect()

@@ -230,6 +230,19 @@ impl Dispatcher {
         queues: impl Iterator<Item = &'s QueueMatch<SubRef>>,
         message: &Routed<'_>,
     ) -> bool {
+        self.deliver_copies(to, plain, queues, |_| message)
+    }
+
+    /// Like [`Self::deliver`], with the message that `copy_for` returns. Its argument is whether the receiver may be a
+    /// stream of this account: a service, a route or a gateway.
+    #[inline]
+    fn deliver_copies<'s, 'm>(
+        &mut self,
+        to: &[u8],
+        plain: impl Iterator<Item = &'s SubRef>,
+        queues: impl Iterator<Item = &'s QueueMatch<SubRef>>,
+        copy_for: impl Fn(bool) -> &'m Routed<'m>,
+    ) -> bool {
         let mut encoded = Encoded {
             head: std::mem::take(&mut self.head),
             tail: std::mem::take(&mut self.tail),
@@ -238,10 +251,10 @@ impl Dispatcher {
         };
         let mut delivered = false;
         for sub in plain {
-            delivered |= self.deliver_to_sub(&sub.0, message, to, &mut encoded);
+            delivered |= self.deliver_to_sub(&sub.0, copy_for(sub.0.may_lead_to_stream()), to, &mut encoded);
         }
         for queue in queues {
-            delivered |= self.deliver_to_queue(queue, message, to, &mut encoded);
+            delivered |= self.deliver_to_queue(queue, copy_for(false), to, &mut encoded);
         }
         if !encoded.remote_receivers.is_empty() {
             if self.trace.is_some() {
@@ -251,11 +264,12 @@ impl Dispatcher {
                     .sort_by_key(|receiver| matches!(receiver.next_hop, NextHop::Gateway(_)));
             }
             for receiver in encoded.remote_receivers.drain(..) {
+                let message = copy_for(!matches!(receiver.next_hop, NextHop::Leaf(_)));
                 self.forward(to, &receiver.next_hop, &receiver.queues, message);
             }
         }
         for copy in &mut encoded.imported {
-            copy.send(self, to, message);
+            copy.send(self, to, copy_for(false));
         }
         self.remote_receivers = encoded.remote_receivers;
         self.head = encoded.head;

@@ -5,8 +5,7 @@ use super::{Deferral, defer};
 use crate::mqtt::capture::AckReply;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
-use crate::router::sub::Target;
-use crate::router::{Encoded, NextHop};
+use crate::router::sub::{Sub, Target};
 
 impl Dispatcher {
     /// Like [`Self::route_to`], for a message from another server.
@@ -51,29 +50,31 @@ impl Dispatcher {
             gateway_reply: None,
             ..*message
         };
-        let (matched, mut encoded) = (self.matches(to), Encoded::default());
-        for sub in &matched.plain {
-            if matches!(
-                sub.0.target,
-                Target::Service(_) | Target::Route(_) | Target::Gateway(_)
-            ) {
-                self.deliver_to_sub(&sub.0, message, to, &mut encoded);
-            } else if !ack.is_repeat {
-                self.deliver_to_sub(&sub.0, visible, to, &mut encoded);
-            }
-        }
-        for queue in matched.queues.iter().filter(|_| !ack.is_repeat) {
-            if message.groups.is_none_or(|groups| groups.contains(&queue.name)) {
-                self.deliver_to_queue(queue, visible, to, &mut encoded);
-            }
-        }
-        for receiver in &encoded.remote_receivers {
-            let is_leaf = matches!(receiver.next_hop, NextHop::Leaf(_));
-            let copy = if is_leaf { visible } else { message };
-            self.forward(to, &receiver.next_hop, &receiver.queues, copy);
-        }
-        for copy in &mut encoded.imported {
-            copy.send(self, to, visible);
-        }
+        let matched = self.matches(to);
+        // Only a stream gets a repeated message.
+        let plain = matched
+            .plain
+            .iter()
+            .filter(|sub| !ack.is_repeat || sub.0.may_lead_to_stream());
+        let queues = matched.queues.iter().filter(|queue| {
+            !ack.is_repeat && message.groups.is_none_or(|groups| groups.contains(&queue.name))
+        });
+        self.deliver_copies(
+            to,
+            plain,
+            queues,
+            |is_for_stream| if is_for_stream { message } else { visible },
+        );
+    }
+}
+
+impl Sub {
+    /// Whether this is a service, such as a stream, or another server of the cluster or supercluster.
+    #[inline]
+    pub(in crate::router) const fn may_lead_to_stream(&self) -> bool {
+        matches!(
+            self.target,
+            Target::Service(_) | Target::Route(_) | Target::Gateway(_)
+        )
     }
 }

@@ -11,7 +11,7 @@ pub(crate) const API: &[u8] = b"$JS.API.>";
 /// Pulls and direct gets. A route announces these when a client subscribes to [`API`].
 pub(crate) const STREAM_REQUESTS: [&[u8]; 2] = [b"$JS.API.CONSUMER.MSG.NEXT.>", b"$JS.API.DIRECT.GET.>"];
 /// A gateway announces this while its cluster has a subscriber to [`API`] that may want pulls and direct gets. Unlike
-/// [`STREAM_REQUESTS`] it matches no request, so a leaf node's or older server's API does not prevent "no responders".
+/// [`STREAM_REQUESTS`] it matches no request, so the API of a leaf node or a nats-server does not prevent "no responders".
 pub(crate) const API_IS_WATCHED: &[u8] = b"$NJ.API.WATCHED";
 
 /// Whether `subject` is a pull or a direct get.

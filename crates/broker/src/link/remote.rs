@@ -21,7 +21,7 @@ use crate::conn::{CloseReason, Conn, Kind};
 use crate::link::ServerLink;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::Sub;
-use crate::router::trace::announces_tracing;
+use crate::router::trace::supports_tracing;
 
 /// Number of accounts at which no more placeholders are created for remote interest.
 const ACCOUNTS_MAX: usize = 100_000;
@@ -140,7 +140,7 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
 
 /// Records on `conn`, a route or gateway, the features that the remote server announces in `info`.
 pub(crate) fn record_features(broker: &Broker, conn: &Conn, info: &RouteInfo) {
-    conn.set_supports_tracing(announces_tracing(info));
+    conn.set_supports_tracing(supports_tracing(info.proto));
     conn.set_checks_grants(info.nj_grants);
     conn.reads_requester.store(info.nj_requester, Ordering::Relaxed);
     // Natterjack servers need headers for their own requests, whatever their clients may use.

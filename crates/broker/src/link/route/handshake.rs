@@ -260,7 +260,7 @@ impl Task {
         self.route = Some(route);
         // Between Natterjack servers the PONG also tells `/healthz` that the interest has arrived. Others expect no PING
         // this early from the accepting side.
-        let is_natterjack = info.nj_api_interest || !info.nj_raft.is_empty();
+        let is_natterjack = info.nj_api_interest;
         if is_natterjack || matches!(self.origin, Origin::Dialled { .. }) {
             self.link.send_first_ping();
         }

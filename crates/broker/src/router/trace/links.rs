@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 
 use natterjack_auth::access;
 use natterjack_proto::quote::quote;
-use natterjack_proto::route::RouteInfo;
 
 use super::request::{HOP, destinations};
 use super::{Action, Ingress, Rewritten, Trace, Undelivered};
@@ -25,13 +24,6 @@ const PROTOCOL_MIN: u8 = 3;
 /// Whether a server that speaks `protocol` traces messages.
 pub(crate) fn supports_tracing(protocol: impl Into<i128>) -> bool {
     protocol.into() >= PROTOCOL_MIN.into()
-}
-
-/// Whether a route or gateway peer supports message tracing. Older Natterjack versions announce a protocol version that
-/// implies it without supporting it, so a Natterjack peer must also set `nj_trace`.
-pub(crate) fn announces_tracing(info: &RouteInfo) -> bool {
-    let is_natterjack = info.nj_first || !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
-    supports_tracing(info.proto) && (info.nj_trace || !is_natterjack)
 }
 
 /// The connection on which another server's message arrives.
@@ -205,17 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_servers_are_recognised() {
-        for (info, expected) in [
-            (r#"{"proto":3}"#, true),
-            (r#"{"proto":2}"#, false),
-            ("{}", false),
-            (r#"{"proto":3,"nj_first":true}"#, false),
-            (r#"{"proto":3,"nj_raft":"a:1"}"#, false),
-            (r#"{"proto":3,"nj_first":true,"nj_trace":true}"#, true),
-        ] {
-            let parsed = RouteInfo::parse(info.as_bytes()).unwrap();
-            assert_eq!(announces_tracing(&parsed), expected, "{info}");
-        }
+    fn tracing_begins_with_protocol_3() {
+        assert_eq!([0, 2, 3, 4].map(supports_tracing), [false, false, true, true]);
     }
 }

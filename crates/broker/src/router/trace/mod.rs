@@ -25,7 +25,7 @@ use crate::conn::{Conn, Kind};
 use crate::link::api_interest::is_stream_request;
 use crate::system;
 pub(super) use imports::Crossing;
-pub(crate) use links::{Link, announces_tracing, supports_tracing};
+pub(crate) use links::{Link, supports_tracing};
 use report::Report;
 pub use report::StreamEntry;
 pub(crate) use report::Undelivered;

@@ -14,7 +14,7 @@ use crate::router::message::Routed;
 pub(crate) const DEST: &str = "Nats-Trace-Dest";
 /// Position of the receiving server in the tree of servers, such as `1.2`.
 pub(super) const HOP: &str = "Nats-Trace-Hop";
-/// Older servers used this header to name the destination's account. It cannot be trusted, so it disables tracing.
+/// Old nats-server versions use this header to name the destination's account. It cannot be trusted, so it disables tracing.
 pub(super) const ORIGIN_ACCOUNT: &str = "Nats-Trace-Origin-Account";
 /// Asks for a dry run.
 const ONLY: &str = "Nats-Trace-Only";

@@ -214,12 +214,10 @@ pub fn auth_timeout_ns(options: &Options, tls: &ClientTls) -> u64 {
     }
 }
 
-/// The limits of an account. The leaf node limit is kept until [`apply_login_settings`] replaces it, so that a reload
-/// never lifts it briefly.
-fn limits(configured: &options::Account, max_leaf_nodes: Option<u64>) -> AccountLimits {
+const fn limits(configured: &options::Account) -> AccountLimits {
     AccountLimits {
         max_connections: configured.max_connections,
-        max_leaf_nodes,
+        max_leaf_nodes: configured.max_leaf_nodes,
         max_subscriptions: configured.max_subscriptions,
         max_payload: configured.max_payload_bytes,
     }
@@ -255,27 +253,11 @@ fn update_accounts(accounts: &Accounts, options: &Options) {
         let default_domain = options.default_domains.get(&configured.name);
         account.set_mappings(mappings(&configured.mappings, domain, default_domain));
         account.trace.store(configured.trace.clone().map(Arc::new));
-        let mut current = account.limits.lock();
-        *current = limits(configured, current.max_leaf_nodes);
+        *account.limits.lock() = limits(configured);
     }
-    apply_login_settings(accounts, options);
-}
-
-/// Sets the accounts' `sender_header` and leaf node limits. The limits come from their JWTs, or else from the
-/// configuration file.
-fn apply_login_settings(accounts: &Accounts, options: &Options) {
-    let logins = &options.logins;
     for account in accounts.all() {
-        let subjects = logins.sender_subjects.get(&*account.name);
+        let subjects = options.logins.sender_subjects.get(&*account.name);
         account.sender_header.set(subjects.map(Vec::as_slice));
-        let tenant = options
-            .trust
-            .as_ref()
-            .and_then(|trust| trust.tenant(&account.name));
-        account.limits.lock().max_leaf_nodes = match tenant {
-            Some(tenant) => u64::try_from(tenant.claims.body.limits.leaf_nodes).ok(),
-            None => logins.leaf_nodes_max.get(&*account.name).copied(),
-        };
     }
 }
 

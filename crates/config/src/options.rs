@@ -210,6 +210,8 @@ pub struct Account {
     pub trace: Option<MessageTrace>,
     /// Maximum concurrent connections.
     pub max_connections: Option<u64>,
+    /// Maximum concurrent leaf node connections.
+    pub max_leaf_nodes: Option<u64>,
     /// Maximum subscriptions per connection.
     pub max_subscriptions: Option<u64>,
     /// Maximum size of a message's headers and payload, in bytes.

@@ -26,11 +26,8 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &Options, f: &mut Di
                 logins.refuses_clients = matches!(value.kind, Kind::Integer(..=0))
             }
             "accounts" => {
-                for (name, account) in value.as_map().into_iter().flatten() {
+                for (_, account) in value.as_map().into_iter().flatten() {
                     users(account, &mut logins, f);
-                    logins
-                        .leaf_nodes_max
-                        .extend(leaf_nodes_max(account).map(|max| (name.clone(), max)));
                 }
             }
             _ => {}
@@ -108,19 +105,6 @@ fn authorization(value: &Value, options: &Options, logins: &mut Logins, f: &mut 
         }
     }
     users(value, logins, f);
-}
-
-/// An account's `max_leafnodes`. A non-numeric value is reported by the account's table.
-fn leaf_nodes_max(account: &Value) -> Option<u64> {
-    fn field<'a>(block: &'a Value, names: &[&str]) -> Option<&'a Value> {
-        let mut fields = block.as_map()?.iter();
-        let found = fields.find(|(name, _)| names.contains(&name.to_lowercase().as_str()));
-        found.map(|(_, value)| value)
-    }
-    match field(field(account, &["limits"])?, &["max_leafnodes", "max_leafs"])?.kind {
-        Kind::Integer(max) => u64::try_from(max).ok(),
-        _ => None,
-    }
 }
 
 /// Records the users of a block that have `proxy_required` or `limits`.

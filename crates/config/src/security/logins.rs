@@ -21,8 +21,6 @@ pub struct Logins {
     pub oidc: Vec<OidcProvider>,
     /// Trusted proxies, and the clients that must come through one.
     pub proxies: Proxies,
-    /// Maximum concurrent leaf node connections, by account.
-    pub leaf_nodes_max: BTreeMap<String, u64>,
     /// Whether `max_connections` is 0 or negative, which admits no client.
     pub refuses_clients: bool,
     /// The `limits` of configured users, by name or public key.

@@ -315,6 +315,7 @@ fn account(tenant: &Tenant) -> Account {
                 .unwrap_or(100),
         }),
         max_connections: unsigned(limits.connections),
+        max_leaf_nodes: unsigned(limits.leaf_nodes),
         max_subscriptions: unsigned(limits.subscriptions),
         max_payload_bytes: usize::try_from(limits.payload).ok(),
     }

@@ -439,8 +439,8 @@ pub(crate) static ACCOUNT_LIMITS: Section<Account> = Section {
             example: "1",
             reload: Reload::Live,
             about: "Maximum leaf nodes, over all servers.",
-            read: |_, value, _, f| {
-                f.integer(value);
+            read: |_, value, account, f| {
+                account.max_leaf_nodes = f.integer(value).and_then(|max| max.try_into().ok())
             },
         },
     ],

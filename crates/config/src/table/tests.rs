@@ -75,14 +75,7 @@ fn tables_agree_with_the_server() {
     let answers = "permissions: { allow_responses: { … } }";
     check(&access::RESPONSES, &user.replace('…', answers));
     check(&access::ACCOUNT, &accounts.replace('_', "…"));
-    let (limits, place) = (access::ACCOUNT_LIMITS.keys, accounts.replace('_', "limits { … }"));
-    let (in_options, of_leaf_nodes) = limits.split_at(limits.len() - 1);
-    let keys = |keys| Section {
-        keys,
-        ..access::ACCOUNT_LIMITS
-    };
-    check(&keys(in_options), &place);
-    check_section(&keys(of_leaf_nodes), &place);
+    check(&access::ACCOUNT_LIMITS, &accounts.replace('_', "limits { … }"));
     check(
         &access::ACCOUNT_JETSTREAM,
         &accounts.replace('_', "jetstream { … }"),

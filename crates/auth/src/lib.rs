@@ -36,4 +36,4 @@ pub use authenticate::{
 };
 pub use authorize::{Operation, Verdict, authorize};
 pub use certificate::{Attribute, CertificateNames};
-pub use permissions::{Permissions, ResponseRules, Rule, SubjectRules, SubscribeVerdict};
+pub use permissions::{Permissions, ResponseRules, Rule, SubjectRules};

@@ -3,6 +3,8 @@
 
 mod grants;
 
+use std::fmt;
+
 use natterjack_subject::{Filter, SubjectError};
 
 pub use self::grants::{GUARDED, GrantKind, Grants, StreamGrant};
@@ -43,6 +45,17 @@ impl Rule {
     }
 }
 
+impl fmt::Display for Rule {
+    /// Writes the text that [`Self::parse`] reads.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(self.subject.as_bytes()))?;
+        match &self.queue {
+            Some(queue) => write!(f, " {}", String::from_utf8_lossy(queue.as_bytes())),
+            None => Ok(()),
+        }
+    }
+}
+
 /// Permission to respond to requests that the client has received (`allow_responses`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseRules {
@@ -75,17 +88,6 @@ pub struct Permissions {
     pub grants: Grants,
 }
 
-/// Decision on a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SubscribeVerdict {
-    /// Allowed.
-    Allowed,
-    /// Allowed, but messages on denied subjects must be filtered out.
-    Filtered,
-    /// Denied.
-    Denied,
-}
-
 impl Permissions {
     /// Whether the literal `subject` may be published to.
     #[must_use]
@@ -95,12 +97,8 @@ impl Permissions {
 
     /// Whether `subject` may be subscribed to, in `queue` if given.
     #[must_use]
-    pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> SubscribeVerdict {
-        match self.verdict(Action::Subscribe, subject, queue) {
-            Verdict::Allowed => SubscribeVerdict::Allowed,
-            Verdict::Filtered => SubscribeVerdict::Filtered,
-            Verdict::Denied | Verdict::Reserved => SubscribeVerdict::Denied,
-        }
+    pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
+        self.verdict(Action::Subscribe, subject, queue)
     }
 
     /// Whether a message on the literal `subject` may reach a filtered subscription in `queue`.

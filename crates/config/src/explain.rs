@@ -220,10 +220,9 @@ mod tests {
     fn check(text: &str, args: &str, expected: &[&str]) -> String {
         let args = format!("--explain-config -c a.conf {args}");
         let args: Vec<String> = args.split_whitespace().map(String::from).collect();
-        let Command::Check(flags) = parse(&args) else {
+        let Command::Explain(flags) = parse(&args) else {
             panic!("--explain-config must not start a server");
         };
-        assert!(flags.explains());
         let page = explain(text, "a.conf", &mut NoSource, &flags).unwrap();
         let squeezed = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let lines: Vec<String> = page.lines().map(squeezed).collect();

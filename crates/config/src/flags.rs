@@ -14,6 +14,8 @@ pub enum Command {
     Run(Box<Flags>),
     /// Only check the configuration file.
     Check(Box<Flags>),
+    /// List each option with its value and the source of that value.
+    Explain(Box<Flags>),
     /// Print the version.
     Version,
     /// Print the usage.
@@ -348,7 +350,7 @@ fn finish(mut flags: Flags) -> Command {
     }
     flags.config = flags.last(Id::Config).map(str::to_owned);
     if on(&flags, Id::Explain) {
-        return Command::Check(Box::new(flags));
+        return Command::Explain(Box::new(flags));
     }
     if on(&flags, Id::Check) {
         if flags.config.is_none() {
@@ -385,12 +387,6 @@ impl Flags {
             .rev()
             .find(|(i, _)| *i == id)
             .map(|(_, v)| v.as_str())
-    }
-
-    /// Whether the configuration is to be explained, not only checked.
-    #[must_use]
-    pub fn explains(&self) -> bool {
-        self.last(Id::Explain).and_then(parse_bool).unwrap_or(false)
     }
 
     /// The configuration file of `--test_reload`.

@@ -55,7 +55,7 @@ pub fn main(args: &[String]) -> ExitCode {
             log::flush();
             status
         }
-        Command::Check(flags) if flags.explains() => explain(*flags),
+        Command::Explain(flags) => explain(*flags),
         Command::Check(flags) => check_file(*flags),
         Command::Version => print_version(args.first().map_or("", String::as_str)),
         Command::Help => print_ok(USAGE),

@@ -34,7 +34,7 @@ fn subscribing() {
         subscribe: rules(Some(&["a.>", "q v1.*"]), &["a.secret"]),
         ..Permissions::default()
     };
-    use SubscribeVerdict::{Allowed, Denied, Filtered};
+    use Verdict::{Allowed, Denied, Filtered};
     for (subject, queue, expected) in [
         ("a.b", None, Allowed),
         ("a.*", None, Filtered),
@@ -62,15 +62,9 @@ fn a_queue_denial_concerns_its_queue_only() {
         subscribe: rules(None, &["a q"]),
         ..Permissions::default()
     };
-    assert_eq!(
-        permissions.can_subscribe(b"a", Some(b"q")),
-        SubscribeVerdict::Denied
-    );
-    assert_eq!(
-        permissions.can_subscribe(b"a", Some(b"p")),
-        SubscribeVerdict::Allowed
-    );
-    assert_eq!(permissions.can_subscribe(b"a", None), SubscribeVerdict::Allowed);
+    assert_eq!(permissions.can_subscribe(b"a", Some(b"q")), Verdict::Denied);
+    assert_eq!(permissions.can_subscribe(b"a", Some(b"p")), Verdict::Allowed);
+    assert_eq!(permissions.can_subscribe(b"a", None), Verdict::Allowed);
     assert!(!permissions.can_deliver(b"a", Some(b"q")) && permissions.can_deliver(b"a", None));
 }
 
@@ -126,12 +120,13 @@ proptest! {
                 continue;
             }
             match verdict {
-                SubscribeVerdict::Allowed => prop_assert!(in_allow && !in_deny, "{}", literal),
-                SubscribeVerdict::Filtered => {
+                Verdict::Allowed => prop_assert!(in_allow && !in_deny, "{}", literal),
+                Verdict::Filtered => {
                     prop_assert!(in_allow, "{}", literal);
                     prop_assert_eq!(permissions.can_deliver(bytes, None), !in_deny);
                 }
-                SubscribeVerdict::Denied => {}
+                Verdict::Denied => {}
+                Verdict::Reserved => prop_assert!(false, "the lists reserve no subject"),
             }
         }
     }

@@ -94,16 +94,7 @@ pub(crate) fn remote_sub_key(interest: &Interest<'_>) -> Box<[u8]> {
 
 /// Converts permissions for an INFO; `None` if they allow everything.
 pub fn encode_permissions(rules: &SubjectRules) -> Option<SubjectPermission> {
-    let texts = |rules: &[Rule]| -> Vec<String> {
-        let text = |rule: &Rule| {
-            let subject = String::from_utf8_lossy(rule.subject.as_bytes());
-            match &rule.queue {
-                Some(queue) => format!("{subject} {}", String::from_utf8_lossy(queue.as_bytes())),
-                None => subject.into_owned(),
-            }
-        };
-        rules.iter().map(text).collect()
-    };
+    let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect::<Vec<_>>();
     let permission = SubjectPermission {
         allow: rules.allow.as_deref().map(texts).unwrap_or_default(),
         deny: texts(&rules.deny),

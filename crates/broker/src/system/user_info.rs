@@ -55,16 +55,8 @@ fn data(conn: &Conn) -> Value {
     data.into()
 }
 
-fn rule(rule: &Rule) -> String {
-    let subject = String::from_utf8_lossy(rule.subject.as_bytes());
-    match &rule.queue {
-        Some(queue) => format!("{subject} {}", String::from_utf8_lossy(queue.as_bytes())),
-        None => subject.into_owned(),
-    }
-}
-
 fn rules_json(rules: &SubjectRules) -> Value {
-    let list = |rules: &[Rule]| rules.iter().map(rule).collect::<Vec<_>>();
+    let list = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect::<Vec<_>>();
     let mut out = Map::new();
     if let Some(allow) = rules.allow.as_deref().filter(|a| !a.is_empty()) {
         out.insert("allow".into(), list(allow).into());

@@ -60,11 +60,8 @@ pub(crate) fn set_permissions(permissions: Permissions, value: &Value, c: &mut C
     let export = &permissions.subscribe;
     let allowed = export.allow.iter().flatten().map(|rule| ("allow", rule));
     let mut rules = allowed.chain(export.deny.iter().map(|rule| ("deny", rule)));
-    if let Some((list, subject, queue)) =
-        rules.find_map(|(list, rule)| Some((list, &rule.subject, rule.queue.as_ref()?)))
-    {
-        let rule = [subject.as_bytes(), queue.as_bytes()].join(&b' ');
-        let rule = String::from_utf8_lossy(&rule);
+    if let Some((list, rule)) = rules.find(|(_, rule)| rule.queue.is_some()) {
+        let rule = rule.to_string();
         f.error(
             value,
             format!("cluster export {list}: subject {rule:?} is not a valid subject"),

@@ -33,12 +33,11 @@ const CONCURRENT_JOBS: usize = 32;
 /// Most clients that wait for a round.
 const WAITING_MAX: usize = 100_000;
 
-/// The session stream of `account`, if its sweeper belongs on this server. Earlier versions do not expect one.
+/// The session stream of `account`, if its sweeper belongs on this server.
 fn led_stream(broker: &Broker, account: &str) -> Option<LedStream> {
-    let jetstream = broker.jetstream()?;
-    let stream = jetstream.led_stream(account, SESSIONS)?;
+    let stream = broker.jetstream()?.led_stream(account, SESSIONS)?;
     let is_local = domain::remote_domain(&broker.config.load(), account).is_none();
-    (is_local && !jetstream.has_servers_before_mqtt5()).then_some(stream)
+    is_local.then_some(stream)
 }
 
 pub(crate) async fn supervise(broker: Arc<Broker>, mqtt: Arc<Mqtt>) {

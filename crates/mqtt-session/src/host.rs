@@ -381,8 +381,6 @@ pub trait Client: Backend {
     /// The header lines that name the user as a sender.
     fn sender(&self) -> Vec<u8>;
     fn max_payload(&self) -> usize;
-    /// Whether a server of the cluster runs a version that needs a consumer for each filter.
-    fn has_older_servers(&self) -> bool;
     /// Maps `subject` and checks the permission to publish on it. Logs a violation.
     fn authorize<'a>(&mut self, subject: &'a [u8]) -> Grant<'a>;
     /// Checks only the permission, for a subject that is already mapped.

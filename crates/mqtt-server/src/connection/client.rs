@@ -5,7 +5,6 @@ use std::sync::Arc;
 use natterjack_auth::Verdict;
 use natterjack_auth::access::{Action, Party, decide};
 use natterjack_broker::active_config::ActiveConfig;
-use natterjack_broker::broker::Broker;
 use natterjack_broker::conn::Conn;
 use natterjack_broker::mqtt::capture::AckReply;
 use natterjack_broker::mqtt::receiver::{Receiver, Unsent};
@@ -35,15 +34,13 @@ const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) struct Connection {
     pub(super) login: MqttLogin,
     pub(super) receiver: Arc<Receiver>,
-    broker: Arc<Broker>,
     /// Set at the client's first request.
     answers: Option<Arc<Answers>>,
 }
 
 impl Connection {
-    pub(super) fn new(mut login: MqttLogin, receiver: Arc<Receiver>) -> Self {
+    pub(super) fn new(login: MqttLogin, receiver: Arc<Receiver>) -> Self {
         Self {
-            broker: Arc::clone(&login.dispatcher().broker),
             login,
             receiver,
             answers: None,
@@ -117,13 +114,6 @@ impl Client for Requester<Connection> {
 
     fn max_payload(&self) -> usize {
         self.port.login.max_payload()
-    }
-
-    fn has_older_servers(&self) -> bool {
-        self.port
-            .broker
-            .jetstream()
-            .is_some_and(|jetstream| jetstream.has_servers_before_mqtt5())
     }
 
     fn authorize<'a>(&mut self, subject: &'a [u8]) -> Grant<'a> {

@@ -13,7 +13,7 @@ use natterjack_frontend::client::mqtt_login::MqttLogin;
 use natterjack_mqtt::v5::encode::{Control, Encoder, Terms};
 use natterjack_mqtt::v5::{Decoder, Extras, Version, reason};
 use natterjack_mqtt::{Connect, Packet, PacketError, Refused, Step, packet};
-use natterjack_mqtt_session::host::{Backend as _, Client as _, FailureKind};
+use natterjack_mqtt_session::host::{Backend as _, FailureKind};
 use natterjack_mqtt_session::record::hash;
 use natterjack_mqtt_session::{End, Session};
 
@@ -169,12 +169,6 @@ async fn refuse_session(login: &mut MqttLogin, conn: &Conn, version: Version, en
         End::Error(code, text) => close(conn, End::Error(code, format!("unable to connect: {text}"))),
         end => close(conn, end),
     };
-    // A server without MQTT 5 answers in the form of 3.1.1.
-    let version = if code == Some(reason::BAD_VERSION) {
-        Version::V3
-    } else {
-        version
-    };
     refuse(login, conn, version, code).await;
 }
 
@@ -186,12 +180,6 @@ async fn open(
     terms: Terms,
 ) -> Result<Session, End> {
     let version = client.port.receiver.encoder.version;
-    if version == Version::V5 && client.has_older_servers() {
-        return Err(End::Error(
-            reason::BAD_VERSION,
-            "MQTT 5 needs all servers of the cluster upgraded".into(),
-        ));
-    }
     let holder = Holder {
         conn: Arc::clone(&claim.conn),
         inbox: Arc::clone(&client.inbox),

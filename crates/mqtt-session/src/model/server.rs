@@ -389,10 +389,6 @@ impl Client for Host {
         1024
     }
 
-    fn has_older_servers(&self) -> bool {
-        false
-    }
-
     fn authorize<'a>(&mut self, subject: &'a [u8]) -> Grant<'a> {
         Grant::Allowed {
             subject: Cow::Borrowed(subject),

@@ -156,8 +156,7 @@ impl Record {
             nj_created: self.created,
             nj_expiry: Some(self.expiry_s).filter(|expiry_s| !matches!(*expiry_s, 0 | NEVER)),
             nj_left: self.left_ms,
-            // Nothing publishes the will of a record without an epoch.
-            nj_will: self.will.clone().filter(|_| self.epoch > 0),
+            nj_will: self.will.clone(),
             nj_stale: self.stale.clone(),
             ..Json::default()
         };

@@ -64,7 +64,7 @@ impl Will {
     pub(crate) async fn publish(
         &self,
         backend: &mut impl Backend,
-        id: Option<&str>,
+        id: &str,
         is_restricted: bool,
     ) -> Result<(), Failure> {
         let subject = self.subject.as_bytes();
@@ -92,7 +92,7 @@ impl Will {
             retain: self.retain,
             properties: &properties,
             publisher: None,
-            id: id.map(str::as_bytes),
+            id: Some(id.as_bytes()),
         };
         let mut stored = Ok(());
         if message.retain {
@@ -228,10 +228,7 @@ impl Record {
             return Ok(());
         };
         let id = format!("will-{}-{}", hash(&self.id), self.epoch);
-        match will
-            .publish(backend, (self.epoch > 0).then_some(&*id), is_restricted)
-            .await
-        {
+        match will.publish(backend, &id, is_restricted).await {
             Err(failure) if failure.kind == FailureKind::Unavailable => Err(failure),
             Err(failure) => {
                 backend.warn(format_args!(
@@ -392,7 +389,7 @@ impl Slot {
         while let Some((message, stamp)) = self
             .next_incoming(backend, &record.id, last.saturating_add(1))
             .await?
-            && (stamp <= record.epoch || record.epoch == 0)
+            && stamp <= record.epoch
             && message.sequence > last
         {
             last = message.sequence;

@@ -46,7 +46,7 @@ impl Session {
         self.leave_groups(client, |_| true);
         self.detach(client);
         // The successor's write may yet fail, and then the record must not keep a will that DISCONNECT has withdrawn.
-        let ended = if is_superseded && (self.is_legacy() || self.record.will.is_some()) {
+        let ended = if is_superseded && self.record.will.is_some() {
             Err(Failure::new(FailureKind::Conflict, "superseded"))
         } else {
             self.end_patiently(client).await
@@ -111,12 +111,10 @@ impl Session {
         let has_ended = self.record.expiry_s == 0;
         let is_deletion_enough =
             has_ended && self.record.will.is_none() && !has_groups && !self.consumers.must_record_end;
-        // An earlier version would take the write for a takeover.
-        let is_recorded = !self.is_legacy() && !is_deletion_enough;
-        let recorded = if is_recorded {
-            self.save(client).await
-        } else {
+        let recorded = if is_deletion_enough {
             Ok(())
+        } else {
+            self.save(client).await
         };
         if recorded
             .as_ref()
@@ -130,7 +128,7 @@ impl Session {
         }
         recorded?;
         if !has_ended {
-            return if is_will_due && is_recorded {
+            return if is_will_due {
                 self.save(client).await
             } else {
                 Ok(())

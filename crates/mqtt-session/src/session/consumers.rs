@@ -125,12 +125,9 @@ impl Session {
     /// Stores the record for the first time on this connection.
     pub(super) async fn claim(&mut self, client: &mut impl Client) -> Result<(), Failure> {
         self.consumers.all.clear();
-        let is_legacy = self.is_legacy();
         for consumer in &mut self.record.consumers {
             self.consumers.add(&consumer.name, true);
-            if !is_legacy {
-                consumer.deliver_subject = new_deliver_subject(client, &consumer.role);
-            }
+            consumer.deliver_subject = new_deliver_subject(client, &consumer.role);
         }
         let json = self.record.to_json();
         self.slot.store(client, &json).await?;
@@ -274,7 +271,7 @@ impl Session {
     fn plan(&mut self, client: &mut impl Client) {
         let subscriptions = &self.record.subscriptions;
         self.has_no_local = subscriptions.0.values().any(|own| own.options.no_local);
-        let mut wanted: Vec<Role> = if self.is_legacy() || self.has_filter_consumers() {
+        let mut wanted: Vec<Role> = if self.has_filter_consumers() {
             let parts = subscriptions.queued(false).flat_map(|key| named_parts(key));
             // A session has both kinds if it has subscribed on an earlier version after its consumers were merged.
             let is_merged = self.has_consumer(&Role::Session);
@@ -355,11 +352,9 @@ impl Session {
             },
             ..ConsumerConfig::default()
         };
-        if !self.is_legacy() {
-            config
-                .metadata
-                .insert(EPOCH.into(), self.record.epoch.to_string());
-        }
+        config
+            .metadata
+            .insert(EPOCH.into(), self.record.epoch.to_string());
         let subscriptions = &self.record.subscriptions;
         match &consumer.role {
             Role::Session => set_filters(&mut config, subscriptions.cover()),
@@ -499,7 +494,7 @@ impl Session {
             .iter_mut()
             .find(|consumer| consumer.name == attachment.name);
         let Some(consumer) = consumer else { return };
-        if has_gap && self.record.epoch > 0 {
+        if has_gap {
             // Deliveries were lost between servers. A new deliver subject gets them before any later message.
             if let Some((subject, _)) = attachment.listener.take() {
                 client.unlisten(&subject);
@@ -523,10 +518,6 @@ impl Session {
             .filter_map(|attachment| attachment.listener.take())
         {
             client.unlisten(&subject);
-        }
-        if self.is_legacy() && self.record.expiry_s > 0 {
-            // The deliver subjects stay the same, so only this makes the next connection get the messages at once.
-            self.window.return_all(client);
         }
     }
 }

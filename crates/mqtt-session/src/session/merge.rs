@@ -12,7 +12,6 @@ impl Session {
     /// Replaces the consumers of an earlier version with one for the session. If that fails, they go on serving.
     pub(super) async fn convert_consumers(&mut self, client: &mut impl Client) {
         if self.has_filter_consumers()
-            && !self.is_legacy()
             && !self.has_consumer(&Role::Session)
             && !self.record.subscriptions.cover().is_empty()
             && let Err(failure) = self.convert(client).await

@@ -189,9 +189,4 @@ impl Session {
                 .await;
         }
     }
-
-    /// Whether the session is kept in the form of earlier versions, because the cluster still has such a server.
-    const fn is_legacy(&self) -> bool {
-        self.record.epoch == 0
-    }
 }

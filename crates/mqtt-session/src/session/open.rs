@@ -209,11 +209,7 @@ impl Session {
             let published = previous.publish_will(client, true).await;
             published.map_err(|failure| refusal("publishing the will in the", &failure))?;
         }
-        let epoch = if previous.epoch == 0 && client.has_older_servers() {
-            0
-        } else {
-            previous.next_epoch(client)
-        };
+        let epoch = previous.next_epoch(client);
         let owner = if is_resumed && previous.has_protected(client) {
             previous.owner.clone()
         } else {

@@ -232,7 +232,7 @@ impl Session {
     /// Marks the QoS 1 and 2 subscriptions whose retained messages the next connection has to send again.
     /// Returns whether the record has such marks, which a later sync has to review.
     pub(super) fn mark_retained_due(&mut self) -> bool {
-        if self.record.expiry_s == 0 || self.is_legacy() {
+        if self.record.expiry_s == 0 {
             return false;
         }
         for own in self

@@ -155,7 +155,7 @@ impl Session {
             qos = QoS::AtLeastOnce;
         }
         let previous = self.record.subscriptions.0.get(&*key).copied();
-        if let Some((code, cause)) = self.refusal(client, &key, qos, previous) {
+        if let Some((code, cause)) = Self::refusal(client, &key, qos, previous) {
             client.warn(format_args!("invalid topic {:?}: {cause}", filter.topic));
             return Err(code);
         }
@@ -207,7 +207,6 @@ impl Session {
     }
 
     fn refusal(
-        &self,
         client: &impl Client,
         key: &str,
         qos: QoS,
@@ -228,11 +227,6 @@ impl Session {
                 (
                     reason::NOT_AUTHORIZED,
                     "the user is denied some topics of this shared subscription",
-                )
-            } else if is_shared(key) && self.is_legacy() {
-                (
-                    reason::SHARING_NOT_SUPPORTED,
-                    "shared subscriptions need all servers of the cluster upgraded",
                 )
             } else {
                 return None;

@@ -22,7 +22,6 @@ use crate::host::{Client, Delivery, Request, Response};
 /// The source number of retained messages, and of messages whose consumer is gone.
 pub(super) const NO_SOURCE: u32 = 0;
 const IN_PROGRESS: &[u8] = b"+WPI";
-const NAK: &[u8] = b"-NAK";
 
 /// Identifies a message. Sorts in stream order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -411,27 +410,6 @@ impl Window {
             .filter(|flight| flight.origin.source == source)
         {
             (flight.origin.source, flight.ack) = (NO_SOURCE, Box::default());
-        }
-    }
-
-    /// Asks the consumers to deliver again, in order, all that the client has not received.
-    pub(super) fn return_all(&self, client: &mut impl Client) {
-        let markers = self.flights.values().map(|flight| (&flight.marker, NAK));
-        let sent = self
-            .ids
-            .values()
-            .filter_map(|id| self.flights.get(id))
-            .map(|flight| match flight.stage {
-                Stage::Sent(_) => (&flight.ack, NAK),
-                _ => (&flight.ack, &b""[..]),
-            });
-        let waiting = self.waiting.values().map(|delivery| (&delivery.ack, NAK));
-        for (ack, body) in sent
-            .chain(markers)
-            .chain(waiting)
-            .filter(|(ack, _)| !ack.is_empty())
-        {
-            client.answer(ack, body);
         }
     }
 }

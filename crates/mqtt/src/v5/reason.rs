@@ -27,7 +27,6 @@ pub const TOO_LARGE: u8 = 0x95;
 pub const QUOTA_EXCEEDED: u8 = 0x97;
 pub const ADMINISTRATIVE_ACTION: u8 = 0x98;
 pub const QOS_NOT_SUPPORTED: u8 = 0x9b;
-pub const SHARING_NOT_SUPPORTED: u8 = 0x9e;
 pub const MAXIMUM_CONNECT_TIME: u8 = 0xa0;
 
 /// The code for a packet that does not parse.

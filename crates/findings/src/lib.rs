@@ -1,5 +1,4 @@
 //! The rules that find what is wrong with a deployment, for `doctor`, the console and the metrics. Nothing here does I/O.
-#![doc(hidden)]
 #![allow(missing_docs, reason = "internal to the server and the command line tool")]
 
 pub mod capacity;

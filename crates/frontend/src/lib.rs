@@ -1,6 +1,5 @@
 //! The listeners and connection tasks of NATS and WebSocket clients. Each task parses its protocol and publishes through
 //! the broker's router. MQTT clients share the login and the permissions.
-#![doc(hidden)]
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 pub mod client;

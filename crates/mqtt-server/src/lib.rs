@@ -6,7 +6,6 @@
 //!                         └─ QoS 1, 2 ─▶ $MQTT_msgs ─▶ consumer ─▶ inbox ─▶ Session ─▶ PUBLISH
 //! ```
 #![forbid(unsafe_code)]
-#![doc(hidden)]
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 mod account;

@@ -1,7 +1,6 @@
 //! The rules of MQTT sessions on JetStream. The clock, JetStream and the client's connection are behind the traits of
 //! [`host`], which the server implements with sockets and the model test with a simulation.
 #![forbid(unsafe_code)]
-#![doc(hidden)]
 #![allow(missing_docs, reason = "internal to the server")]
 #![allow(
     async_fn_in_trait,

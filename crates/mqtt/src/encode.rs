@@ -2,9 +2,6 @@
 
 use crate::QoS;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::answer;
-
 /// CONNACK return code: connection accepted.
 pub const ACCEPTED: u8 = 0;
 /// CONNACK return code: unacceptable protocol version.

@@ -5,27 +5,18 @@
 //!   responses    ──▶ encode ──▶ bytes appended             subject ─▶ topic::from_subject ──▶ MQTT
 //! ```
 //!
-//! Nothing here opens a socket, reads a clock or buffers input. [`flight`] tracks the messages in flight to a client;
-//! [`record`] defines how sessions and their messages are stored.
+//! Nothing here opens a socket, reads a clock or buffers input. [`record`] defines how sessions and their messages are
+//! stored.
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod encode;
 pub mod error;
-pub mod flight;
-#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
-#[doc(hidden)]
-#[allow(missing_docs, reason = "internal to the server")]
 pub mod message;
 pub mod packet;
 pub mod record;
-#[doc(hidden)]
-#[allow(missing_docs, reason = "internal to the server")]
 pub mod sparkplug;
 pub mod topic;
-#[doc(hidden)]
-#[allow(missing_docs, reason = "internal to the server")]
 pub mod v5;
 
 pub use error::PacketError;

@@ -1,5 +1,5 @@
 //! A published message, and the headers of its copies: the one that is routed, the one that sessions get from their
-//! queue, and the retained one. Internal to the server.
+//! queue, and the retained one.
 
 use natterjack_proto::headers::{VERSION_LINE, finish, push};
 use natterjack_proto::{Headers, sender};
@@ -16,7 +16,7 @@ pub const WAS_RETAINED: &str = "Nmqtt-Retain";
 /// Header: hash of the publisher's client id, if it has a subscription with No Local.
 pub const PUBLISHER: &str = "Nmqtt-Client";
 
-/// Followed by the name of a shared group, the subject that its connected members with QoS 1 subscribe to.
+/// Prefix of the subject that a shared group's connected members with QoS 1 subscribe to. The group's name follows it.
 pub const PULLERS_PREFIX: &str = "$MQTT.share.";
 
 /// A message from a client, a will or a NATS publisher.
@@ -24,8 +24,11 @@ pub const PULLERS_PREFIX: &str = "$MQTT.share.";
 pub struct Message<'a> {
     /// The subject, after the account's mappings.
     pub subject: &'a [u8],
+    /// Payload of the message.
     pub payload: &'a [u8],
+    /// Quality of service.
     pub qos: QoS,
+    /// The RETAIN flag.
     pub retain: bool,
     /// The properties, as header lines.
     pub properties: &'a [u8],

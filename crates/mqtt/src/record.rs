@@ -56,7 +56,6 @@ pub const RETAINED_ORIGIN: &str = "Nmqtt-ROrigin";
 pub const RETAINED_SOURCE: &str = "Nmqtt-RSource";
 
 /// Whether the client id `id` can be a token of a subject.
-#[doc(hidden)]
 #[must_use]
 pub fn is_token(id: &str) -> bool {
     !id.contains([' ', '\t', '\r', '\n', '\x0c', '.', '*', '>'])

@@ -1,4 +1,4 @@
-//! The topics of Sparkplug B. Internal to the server.
+//! The topics of Sparkplug B.
 
 /// The topic prefix `spBv1.0/` as a subject.
 const NAMESPACE: &[u8] = b"spBv1//0.";
@@ -12,10 +12,12 @@ fn message_type(subject: &[u8]) -> Option<&[u8]> {
     matches!(levels.count(), 1 | 2).then_some(kind)
 }
 
+/// Whether `subject` is that of an NBIRTH or DBIRTH message.
 pub fn is_birth(subject: &[u8]) -> bool {
     matches!(message_type(subject), Some(b"NBIRTH" | b"DBIRTH"))
 }
 
+/// Whether `subject` is that of an NDEATH or DDEATH message.
 pub fn is_death(subject: &[u8]) -> bool {
     matches!(message_type(subject), Some(b"NDEATH" | b"DDEATH"))
 }

@@ -8,58 +8,83 @@ use crate::topic;
 /// What an accepting CONNACK tells an MQTT 5 client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Terms {
+    /// Session Present: a stored session is resumed.
     pub session_present: bool,
+    /// Receive Maximum: the most unacknowledged QoS 1 and 2 messages that the server accepts.
     pub receive_maximum: u16,
+    /// The highest Topic Alias that the server accepts.
     pub topic_alias_maximum: u16,
+    /// Maximum Packet Size that the server accepts, in bytes.
     pub maximum_packet_size: u32,
+    /// Whether the Maximum QoS is 1.
     pub rejects_qos2: bool,
-    /// Each of these is set only if the server overrides the client's value.
+    /// Session Expiry Interval in seconds, if the server overrides the client's.
     pub session_expiry_s: Option<u32>,
+    /// Server Keep Alive in seconds, if the server overrides the client's.
     pub keep_alive_s: Option<u16>,
+    /// Assigned Client Identifier, if the client has sent none.
     pub assigned_id: Option<String>,
 }
 
 /// A packet from the server, other than PUBLISH.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
+    /// A CONNACK that accepts the connection.
     Accept(Terms),
     /// A CONNACK with this reason code.
     Refuse(u8),
     /// PUBACK, PUBREC, PUBREL or PUBCOMP.
     Ack {
+        /// Type and flags, such as [`encode::PUBACK`].
         kind: u8,
+        /// Packet identifier.
         id: u16,
+        /// Reason code.
         reason: u8,
     },
+    /// SUBACK.
     SubAck {
+        /// Packet identifier.
         id: u16,
+        /// For each filter, the granted QoS or the reason code of the failure.
         codes: Vec<u8>,
     },
+    /// UNSUBACK.
     UnsubAck {
+        /// Packet identifier.
         id: u16,
+        /// A reason code for each filter.
         codes: Vec<u8>,
     },
+    /// PINGRESP.
     Pong,
+    /// A DISCONNECT with this reason code.
     Disconnect(u8),
 }
 
 /// A message for a subscriber, without its payload.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Outgoing<'a> {
+    /// The NATS subject, which becomes the topic.
     pub subject: &'a [u8],
+    /// The NATS header block, which becomes the properties.
     pub headers: &'a [u8],
     /// The NATS reply subject, which becomes the Response Topic unless the headers have one.
     pub reply: Option<&'a [u8]>,
+    /// The Subscription Identifiers of the matching subscriptions. Zeros are left out.
     pub subscription_ids: &'a [u32],
     /// How long the message has waited, which is deducted from its expiry.
     pub age_s: u32,
+    /// QoS, flags and packet identifier.
     pub delivery: Delivery,
 }
 
-/// The form in which a client takes packets.
+/// Encodes the packets for one client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Encoder {
+    /// The client's protocol version.
     pub version: Version,
+    /// Maximum Packet Size that the client accepts, in bytes.
     pub maximum_packet_size: Option<u32>,
 }
 
@@ -81,7 +106,7 @@ fn put_sized_property(out: &mut Vec<u8>, id: u8, value: Option<&[u8]>) {
     }
 }
 
-/// `bytes` behind their length.
+/// `bytes`, prefixed with their length.
 fn sized(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 4);
     put_length(&mut out, bytes.len());
@@ -201,7 +226,7 @@ impl Encoder {
         }
     }
 
-    /// The start of the PUBLISH for `message`, up to its payload of `len` bytes. `None` if the client cannot take it.
+    /// The start of the PUBLISH for `message`, up to its payload of `len` bytes. `None` if it is too large for the client.
     #[must_use]
     pub fn publish_head(self, message: &Outgoing<'_>, len: usize) -> Option<Vec<u8>> {
         let mut topic = Vec::with_capacity(message.subject.len());

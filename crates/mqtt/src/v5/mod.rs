@@ -1,4 +1,4 @@
-//! What MQTT 5 adds to the packets of 3.1.1: properties, subscription options and reason codes. Internal to the server.
+//! What MQTT 5 adds to the packets of 3.1.1: properties, subscription options and reason codes.
 
 pub mod encode;
 pub mod headers;
@@ -17,31 +17,41 @@ pub enum Version {
     /// MQTT 3.1.1.
     #[default]
     V3,
+    /// MQTT 5.0.
     V5,
 }
 
 /// When a subscription receives retained messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RetainHandling {
+    /// At every SUBSCRIBE.
     #[default]
     Always,
+    /// Only if the subscription did not exist.
     IfNew,
+    /// Not at SUBSCRIBE.
     Never,
 }
 
 /// The options of a filter in a SUBSCRIBE, apart from its QoS.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FilterOptions {
+    /// No Local: the client does not receive its own messages.
     pub no_local: bool,
+    /// Retain As Published: forwarded messages keep their RETAIN flag.
     pub retain_as_published: bool,
+    /// Retain Handling.
     pub retain_handling: RetainHandling,
 }
 
 /// The options that a subscription keeps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SubscriptionOptions {
+    /// The granted QoS.
     pub qos: QoS,
+    /// See [`FilterOptions::no_local`].
     pub no_local: bool,
+    /// See [`FilterOptions::retain_as_published`].
     pub retain_as_published: bool,
     /// The Subscription Identifier; 0 for none.
     pub id: u32,
@@ -56,6 +66,7 @@ impl SubscriptionOptions {
         self.id << 4 | u32::from(flags)
     }
 
+    /// The inverse of [`Self::pack`].
     #[must_use]
     pub fn unpack(packed: u32) -> Self {
         Self {
@@ -70,6 +81,7 @@ impl SubscriptionOptions {
 /// The parts of a packet that [`Packet`](crate::Packet) has no fields for. In MQTT 3.1.1 they are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Extras {
+    /// The properties of the packet.
     pub properties: Properties,
     /// CONNECT: the properties of the will.
     pub will: Option<Box<Properties>>,
@@ -89,6 +101,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
+    /// The version that the client has asked for; 3.1.1 until its CONNECT has arrived.
     #[must_use]
     pub fn version(&self) -> Version {
         self.version.unwrap_or_default()

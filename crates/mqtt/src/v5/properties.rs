@@ -31,22 +31,33 @@ pub(super) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 pub struct Properties {
     /// Whether the publisher declares the payload to be UTF-8.
     pub is_utf8: bool,
+    /// Message Expiry Interval, in seconds.
     pub message_expiry_s: Option<u32>,
+    /// Content Type.
     pub content_type: Option<String>,
+    /// Response Topic.
     pub response_topic: Option<String>,
+    /// Correlation Data.
     pub correlation: Option<Vec<u8>>,
+    /// User Properties: names and values, in order.
     pub user: Vec<(String, String)>,
+    /// Topic Alias.
     pub topic_alias: Option<u16>,
-    /// 0 for none.
+    /// Subscription Identifier; 0 for none.
     pub subscription_id: u32,
+    /// Session Expiry Interval, in seconds.
     pub session_expiry_s: Option<u32>,
+    /// Will Delay Interval, in seconds.
     pub will_delay_s: u32,
+    /// Receive Maximum: the most unacknowledged QoS 1 and 2 messages that the client accepts.
     pub receive_maximum: Option<u16>,
+    /// Maximum Packet Size that the client accepts, in bytes.
     pub maximum_packet_size: Option<u32>,
+    /// Whether the client asks for enhanced authentication.
     pub has_auth_method: bool,
 }
 
-/// Where a list of properties stands, which decides the ones that it may have.
+/// The part of a packet that has a list of properties. It determines which properties are allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
     Connect,

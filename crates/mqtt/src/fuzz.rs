@@ -20,11 +20,7 @@ pub fn fuzz_one(input: &[u8]) {
 
 /// Parses `input` in one piece, then again one byte at a time, and compares the results.
 fn compare_chunking(input: &[u8], version: Option<Version>) {
-    let new_decoder = || Decoder {
-        version,
-        ..Decoder::default()
-    };
-    let mut decoder = new_decoder();
+    let mut decoder = Decoder { version };
     let mut at_once = Vec::new();
     let mut rest = input;
     let error_at_once = loop {
@@ -32,8 +28,7 @@ fn compare_chunking(input: &[u8], version: Option<Version>) {
             Ok(Step::Packet { packet, len }) => {
                 assert!(len > 1 && len <= rest.len(), "consumed {len} of {}", rest.len());
                 check(&packet);
-                check_properties(&decoder.extras.properties);
-                at_once.push(format!("{packet:?} {:?}", decoder.extras));
+                at_once.push(packet);
                 rest = &rest[len..];
             }
             Ok(Step::Incomplete { needed }) => {
@@ -47,7 +42,7 @@ fn compare_chunking(input: &[u8], version: Option<Version>) {
         }
     };
     let mut bytewise = Vec::new();
-    decoder = new_decoder();
+    decoder = Decoder { version };
     let mut start = 0;
     let mut error_bytewise = None;
     for end in 1..=input.len() {
@@ -57,7 +52,7 @@ fn compare_chunking(input: &[u8], version: Option<Version>) {
         } {
             match outcome {
                 Ok(Step::Packet { packet, len }) => {
-                    bytewise.push(format!("{packet:?} {:?}", decoder.extras));
+                    bytewise.push(packet);
                     start += len;
                 }
                 Ok(Step::Incomplete { .. }) => {}
@@ -83,16 +78,29 @@ fn compare_chunking(input: &[u8], version: Option<Version>) {
     );
 }
 
-/// Checks that an accepted topic survives the round trip through its subject.
+/// Checks that an accepted topic survives the round trip through its subject, and properties that through headers.
 fn check(packet: &Packet<'_>) {
-    if let Packet::Publish(publish) = packet {
-        let mut round_trip = Vec::new();
-        topic::from_subject(&publish.subject, &mut round_trip);
-        assert_eq!(
-            round_trip,
-            publish.topic.as_bytes(),
-            "a topic changed in the round trip"
-        );
+    match packet {
+        Packet::Publish(publish) => {
+            check_properties(&publish.properties);
+            let mut round_trip = Vec::new();
+            topic::from_subject(&publish.subject, &mut round_trip);
+            assert_eq!(
+                round_trip,
+                publish.topic.as_bytes(),
+                "a topic changed in the round trip"
+            );
+        }
+        Packet::Connect(connect) => {
+            check_properties(&connect.properties);
+            if let Some(will) = &connect.will {
+                check_properties(&will.properties);
+            }
+        }
+        Packet::Subscribe { properties, .. } | Packet::Disconnect { properties, .. } => {
+            check_properties(properties)
+        }
+        _ => {}
     }
 }
 
@@ -122,12 +130,14 @@ pub(crate) fn check_properties(properties: &Properties) {
     let packet = encoder.publish_head(&outgoing, 0).unwrap_or_default();
     let mut decoder = Decoder {
         version: Some(Version::V5),
-        ..Decoder::default()
     };
-    assert!(
-        matches!(decoder.decode(&packet, usize::MAX), Ok(Step::Packet { .. })),
-        "an invalid PUBLISH was encoded"
-    );
+    let Ok(Step::Packet {
+        packet: Packet::Publish(publish),
+        ..
+    }) = decoder.decode(&packet, usize::MAX)
+    else {
+        panic!("an invalid PUBLISH was encoded")
+    };
     let mut user = properties.user.clone();
     user.retain(|(name, _)| !name.to_ascii_lowercase().starts_with("natterjack-sender"));
     let expected = Properties {
@@ -140,7 +150,7 @@ pub(crate) fn check_properties(properties: &Properties) {
         ..Properties::default()
     };
     assert_eq!(
-        decoder.extras.properties, expected,
+        publish.properties, expected,
         "a property changed in the round trip"
     );
 }

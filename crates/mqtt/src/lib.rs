@@ -1,9 +1,11 @@
-//! MQTT 3.1.1, sans-IO.
+//! MQTT 3.1.1 and 5, sans-IO.
 //!
 //! ```text
 //!   socket bytes ──▶ Parser ──▶ Packet (borrowed)          topic  ──▶ topic::to_subject   ──▶ NATS
 //!   responses    ──▶ encode ──▶ bytes appended             subject ─▶ topic::from_subject ──▶ MQTT
 //! ```
+//!
+//! [`Parser`] and [`encode`] speak MQTT 3.1.1; [`v5::Decoder`] and [`v5::encode::Encoder`] speak both versions.
 //!
 //! Nothing here opens a socket, reads a clock or buffers input. [`record`] defines how sessions and their messages are
 //! stored.
@@ -20,7 +22,7 @@ pub mod topic;
 pub mod v5;
 
 pub use error::PacketError;
-pub use packet::{Connect, Filter, Packet, Parser, Publish, Refused, Step, Will};
+pub use packet::{Ack, Connect, Filter, Packet, Parser, Publish, Refused, Step, Will};
 
 /// Quality of service: the delivery guarantee of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

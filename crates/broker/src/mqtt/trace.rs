@@ -59,14 +59,14 @@ pub fn packet(conn: &Conn, packet: &Packet<'_>) {
     let text = match packet {
         Packet::Publish(publish) => return received_publish(conn, publish),
         Packet::Connect(_) => return,
-        Packet::PubAck(id) => format!("PUBACK pi={id}"),
-        Packet::PubRec(id) => format!("PUBREC pi={id}"),
-        Packet::PubRel(id) => format!("PUBREL pi={id}"),
-        Packet::PubComp(id) => format!("PUBCOMP pi={id}"),
-        Packet::Subscribe { id, filters } => subscribe(*id, filters),
+        Packet::PubAck(ack) => format!("PUBACK pi={}", ack.id),
+        Packet::PubRec(ack) => format!("PUBREC pi={}", ack.id),
+        Packet::PubRel(ack) => format!("PUBREL pi={}", ack.id),
+        Packet::PubComp(ack) => format!("PUBCOMP pi={}", ack.id),
+        Packet::Subscribe { id, filters, .. } => subscribe(*id, filters),
         Packet::Unsubscribe { id, filters } => unsubscribe(*id, filters),
         Packet::Ping => "PINGREQ".into(),
-        Packet::Disconnect => "DISCONNECT".into(),
+        Packet::Disconnect { .. } => "DISCONNECT".into(),
     };
     received(conn, || text);
 }

@@ -11,7 +11,7 @@ use natterjack_broker::mqtt::receiver::Receiver;
 use natterjack_broker::mqtt::trace;
 use natterjack_frontend::client::mqtt_login::MqttLogin;
 use natterjack_mqtt::v5::encode::{Control, Encoder, Terms};
-use natterjack_mqtt::v5::{Decoder, Extras, Version, reason};
+use natterjack_mqtt::v5::{Decoder, Version, reason};
 use natterjack_mqtt::{Connect, Packet, PacketError, Refused, Step, packet};
 use natterjack_mqtt_session::host::{Backend as _, FailureKind};
 use natterjack_mqtt_session::record::hash;
@@ -51,13 +51,13 @@ pub(super) async fn accept(broker: &Arc<Broker>, mqtt: &Mqtt, conn: &Arc<Conn>) 
         refuse(&mut login, conn, decoder.version(), code).await;
         return None;
     };
-    let (version, extras) = (decoder.version(), std::mem::take(&mut decoder.extras));
+    let version = decoder.version();
     let assigned_id = connect.id.is_empty().then(|| nuid(&mut rand::random));
     let connect = Connect {
         id: assigned_id.as_deref().unwrap_or(connect.id),
         ..*connect
     };
-    if let Err(code) = Box::pin(log_in(&mut login, conn, &connect, &extras)).await {
+    if let Err(code) = Box::pin(log_in(&mut login, conn, &connect)).await {
         refuse(&mut login, conn, version, code).await;
         return None;
     }
@@ -69,7 +69,7 @@ pub(super) async fn accept(broker: &Arc<Broker>, mqtt: &Mqtt, conn: &Arc<Conn>) 
         &connect,
         Encoder {
             version,
-            maximum_packet_size: extras.properties.maximum_packet_size,
+            maximum_packet_size: connect.properties.maximum_packet_size,
         },
     );
     let is_too_long = |max_s: &u16| version == Version::V5 && !(1..=*max_s).contains(&connect.keep_alive_s);
@@ -79,7 +79,7 @@ pub(super) async fn accept(broker: &Arc<Broker>, mqtt: &Mqtt, conn: &Arc<Conn>) 
         ..Terms::default()
     };
     let keep_alive_s = terms.keep_alive_s.unwrap_or(connect.keep_alive_s);
-    let session = match open(&mut client, &claim, &connect, &extras, terms).await {
+    let session = match open(&mut client, &claim, &connect, terms).await {
         Ok(session) => session,
         Err(end) => {
             drop(claim);
@@ -99,16 +99,11 @@ pub(super) async fn accept(broker: &Arc<Broker>, mqtt: &Mqtt, conn: &Arc<Conn>) 
 }
 
 /// Authenticates the client. After a failure the connection is closed, and the error is the code for its CONNACK.
-async fn log_in(
-    login: &mut MqttLogin,
-    conn: &Conn,
-    connect: &Connect<'_>,
-    extras: &Extras,
-) -> Result<(), Option<u8>> {
+async fn log_in(login: &mut MqttLogin, conn: &Conn, connect: &Connect<'_>) -> Result<(), Option<u8>> {
     conn.set_log_identity(format!(" - {}", quote(connect.id.as_bytes())));
     let _already_set = conn.mqtt_id.set(connect.id.to_owned());
     trace::received(conn, || trace::connect(connect.id, connect));
-    if extras.properties.has_auth_method {
+    if connect.properties.has_auth_method {
         return Err(close(
             conn,
             End::Error(
@@ -123,7 +118,7 @@ async fn log_in(
     }
     // A will is counted now, since another server may publish it, or this one after the connection is gone.
     if let Some(will) = &connect.will {
-        let properties = extras.will.as_ref().map_or(0, |own| own.to_header_lines().len());
+        let properties = will.properties.to_header_lines().len();
         if !login
             .charge_will(will.subject.len() + properties + will.payload.len())
             .await
@@ -176,7 +171,6 @@ async fn open(
     client: &mut Requester<Connection>,
     claim: &Claim,
     connect: &Connect<'_>,
-    extras: &Extras,
     terms: Terms,
 ) -> Result<Session, End> {
     let version = client.port.receiver.encoder.version;
@@ -204,7 +198,7 @@ async fn open(
             failure.text,
         )
     })?;
-    Box::pin(Session::open(client, connect, extras, version, terms)).await
+    Box::pin(Session::open(client, connect, version, terms)).await
 }
 
 /// Ends a connection that has no session, with a CONNACK if there is a code for the cause.

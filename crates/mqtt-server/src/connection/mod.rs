@@ -308,29 +308,30 @@ impl Task {
         let max_payload = self.client.port.login.max_payload();
         self.is_rate_limited = false;
         while !self.input.is_empty() && !self.conn.is_closed() {
-            let handled = match self.decoder.decode(&self.input, max_payload) {
+            // Packets are borrowed, so that the task's future does not hold them twice.
+            let handled = match &self.decoder.decode(&self.input, max_payload) {
                 Ok(Step::Packet {
                     packet: Packet::Publish(_),
                     len,
-                }) if self.client.port.login.must_wait(len) => {
+                }) if self.client.port.login.must_wait(*len) => {
                     self.is_rate_limited = true;
                     return;
                 }
                 Ok(Step::Packet { packet, len }) => {
-                    trace::packet(&self.conn, &packet);
-                    if self.turn.on_packet(&self.client.account.subscribing, &packet) {
+                    trace::packet(&self.conn, packet);
+                    if self.turn.on_packet(&self.client.account.subscribing, packet) {
                         Box::pin(self.turn.wait(&self.client.account.subscribing)).await;
                     }
                     self.session
-                        .on_packet(&mut self.client, packet, &self.decoder.extras)
+                        .on_packet(&mut self.client, packet)
                         .await
-                        .map(|()| len)
+                        .map(|()| *len)
                 }
                 Ok(Step::Incomplete { needed }) => {
                     let missing = needed.unwrap_or(0).saturating_sub(self.input.len());
                     return self.input.reserve(missing);
                 }
-                Err(refused) => Err(parse_error(&refused)),
+                Err(refused) => Err(parse_error(refused)),
             };
             match handled {
                 Ok(len) => self.input.advance(len),
@@ -345,27 +346,21 @@ impl Task {
         let max_payload = self.client.port.login.max_payload();
         let mut is_over_rate = false;
         while self.session.can_read() {
-            let len = match self.decoder.decode(&self.input, max_payload) {
+            let len = match &self.decoder.decode(&self.input, max_payload) {
                 Ok(Step::Packet { packet, len }) => {
                     let is_wanted = match packet {
                         // Resetting a connection is no way around a rate limit.
                         Packet::Publish(_) => {
-                            is_over_rate = is_over_rate || self.client.port.login.must_wait(len);
+                            is_over_rate = is_over_rate || self.client.port.login.must_wait(*len);
                             !is_over_rate
                         }
-                        Packet::PubAck(_) | Packet::Disconnect => true,
+                        Packet::PubAck(_) | Packet::Disconnect { .. } => true,
                         _ => false,
                     };
-                    if is_wanted
-                        && self
-                            .session
-                            .on_packet(&mut self.client, packet, &self.decoder.extras)
-                            .await
-                            .is_err()
-                    {
+                    if is_wanted && self.session.on_packet(&mut self.client, packet).await.is_err() {
                         return;
                     }
-                    len
+                    *len
                 }
                 Ok(Step::Incomplete { .. }) => {
                     self.client.port.login.flush().await;

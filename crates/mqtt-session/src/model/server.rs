@@ -481,15 +481,7 @@ pub(super) async fn serve(mut host: Host) {
             .holders
             .insert(id_hash.clone(), (host.task, host.socket.unwrap()))
     });
-    if let Ok(mut session) = Session::open(
-        &mut host,
-        &connect,
-        &decoder.extras,
-        decoder.version(),
-        Terms::default(),
-    )
-    .await
-    {
+    if let Ok(mut session) = Session::open(&mut host, &connect, decoder.version(), Terms::default()).await {
         let end = run(&mut host, &mut session, &mut decoder).await.err();
         host.socket(|socket| (socket.is_closed, socket.has_left) = (true, end == Some(End::Left)));
         session.close(&mut host, end == Some(End::Superseded)).await;
@@ -507,7 +499,7 @@ async fn run(host: &mut Host, session: &mut Session, decoder: &mut Decoder) -> R
             let Ok(Step::Packet { packet, .. }) = decoder.decode(&bytes, 1024) else {
                 panic!("{bytes:?} do not parse")
             };
-            session.on_packet(host, packet, &decoder.extras).await?;
+            session.on_packet(host, &packet).await?;
             is_due = true;
         }
         if host.socket(|socket| socket.is_closed || socket.is_evicted) {

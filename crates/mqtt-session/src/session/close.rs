@@ -1,7 +1,7 @@
 //! The end of a connection: records it, publishes the will, and deletes a session that ends with it. The sweeper
 //! finishes whatever a crash or a failure leaves undone here.
 
-use natterjack_mqtt::v5::{Extras, reason};
+use natterjack_mqtt::v5::{Properties, reason};
 
 use super::{End, RETRY_MS, Session};
 use crate::host::{Client, Failure, FailureKind, Request};
@@ -11,8 +11,8 @@ use crate::record::capped_expiry_s;
 const WITHDRAWAL_MS: u64 = 3_600_000;
 
 impl Session {
-    pub(super) fn on_disconnect(&mut self, client: &impl Client, extras: &Extras) -> End {
-        match extras.properties.session_expiry_s {
+    pub(super) fn on_disconnect(&mut self, client: &impl Client, code: u8, properties: &Properties) -> End {
+        match properties.session_expiry_s {
             Some(1..) if self.record.expiry_s == 0 => {
                 return End::error(
                     reason::PROTOCOL_ERROR,
@@ -22,7 +22,7 @@ impl Session {
             Some(expiry_s) => self.set_expiry(client, capped_expiry_s(expiry_s, client.settings())),
             None => {}
         }
-        if extras.reason == reason::SUCCESS {
+        if code == reason::SUCCESS {
             self.has_withdrawn_will = self.record.will.take().is_some();
         }
         End::Left

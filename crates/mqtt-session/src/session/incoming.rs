@@ -332,9 +332,8 @@ impl Session {
         &mut self,
         client: &mut impl Client,
         publish: &Publish<'_>,
-        properties: &Properties,
     ) -> Result<(), End> {
-        let subject = self.resolve_alias(publish, properties.topic_alias)?;
+        let (subject, properties) = (self.resolve_alias(publish)?, &publish.properties);
         let lines = properties.to_header_lines();
         check_size(client, self.limits.version, &lines, publish.payload)?;
         let message = Message {
@@ -391,12 +390,8 @@ impl Session {
             .push(client, publish.id, stores, Then::Ack(encode::PUBACK, code))
     }
 
-    fn resolve_alias<'a>(
-        &mut self,
-        publish: &'a Publish<'_>,
-        alias: Option<u16>,
-    ) -> Result<Cow<'a, [u8]>, End> {
-        let Some(alias) = alias else {
+    fn resolve_alias<'a>(&mut self, publish: &'a Publish<'_>) -> Result<Cow<'a, [u8]>, End> {
+        let Some(alias) = publish.properties.topic_alias else {
             return Ok(Cow::Borrowed(&publish.subject));
         };
         if !(1..=self.limits.topic_alias_maximum).contains(&alias) {

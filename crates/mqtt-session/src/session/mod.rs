@@ -16,7 +16,7 @@ mod window;
 
 use natterjack_mqtt::Packet;
 use natterjack_mqtt::v5::encode::Control;
-use natterjack_mqtt::v5::{Extras, Version, reason};
+use natterjack_mqtt::v5::{Version, reason};
 
 use crate::host::{Client, Event, Failure, FailureKind};
 use crate::record::{Record, Slot};
@@ -80,26 +80,27 @@ pub struct Session {
 
 impl Session {
     /// Handles a packet that follows CONNECT.
-    pub async fn on_packet(
-        &mut self,
-        client: &mut impl Client,
-        packet: Packet<'_>,
-        extras: &Extras,
-    ) -> Result<(), End> {
+    pub async fn on_packet(&mut self, client: &mut impl Client, packet: &Packet<'_>) -> Result<(), End> {
         // Futures of rare steps are boxed, or they would enlarge every client's task.
-        if self.changes.must_precede(&packet) {
+        if self.changes.must_precede(packet) {
             Box::pin(self.apply_changes(client)).await?;
         }
         match packet {
-            Packet::Publish(publish) => return self.on_publish(client, &publish, &extras.properties).await,
-            Packet::PubRel(id) => return Box::pin(self.on_pubrel(client, id)).await,
-            Packet::PubAck(id) => self.window.on_puback(client, id),
-            Packet::PubRec(id) => self.on_pubrec(client, id, extras.reason)?,
-            Packet::PubComp(id) => self.window.on_pubcomp(client, id),
-            Packet::Subscribe { id, filters } => self.on_subscribe(client, id, &filters, extras),
-            Packet::Unsubscribe { id, filters } => self.on_unsubscribe(client, id, &filters),
+            Packet::Publish(publish) => return self.on_publish(client, publish).await,
+            Packet::PubRel(ack) => return Box::pin(self.on_pubrel(client, ack.id)).await,
+            Packet::PubAck(ack) => self.window.on_puback(client, ack.id),
+            Packet::PubRec(ack) => self.on_pubrec(client, ack.id, ack.reason)?,
+            Packet::PubComp(ack) => self.window.on_pubcomp(client, ack.id),
+            Packet::Subscribe {
+                id,
+                filters,
+                properties,
+            } => self.on_subscribe(client, *id, filters, properties.subscription_id),
+            Packet::Unsubscribe { id, filters } => self.on_unsubscribe(client, *id, filters),
             Packet::Ping => client.reply(&Control::Pong),
-            Packet::Disconnect => return Err(self.on_disconnect(client, extras)),
+            Packet::Disconnect { reason, properties } => {
+                return Err(self.on_disconnect(client, *reason, properties));
+            }
             Packet::Connect(_) => {
                 return Err(End::error(
                     reason::PROTOCOL_ERROR,

@@ -5,7 +5,7 @@
 //! the will is published from the record, and the new epoch fences the old connection.
 
 use natterjack_mqtt::v5::encode::{Control, Terms};
-use natterjack_mqtt::v5::{Extras, Version, reason};
+use natterjack_mqtt::v5::{Version, reason};
 use natterjack_mqtt::{Connect, QoS};
 
 use super::{End, Limits, Session};
@@ -28,7 +28,6 @@ fn refusal(action: &str, failure: &Failure) -> End {
 fn will_of(
     client: &mut impl Client,
     connect: &Connect<'_>,
-    extras: &Extras,
     version: Version,
 ) -> Result<Option<Box<Will>>, End> {
     let Some(will) = &connect.will else {
@@ -47,14 +46,13 @@ fn will_of(
         }
         Grant::Denied | Grant::Dropped => return Ok(None),
     };
-    let properties = extras.will.as_deref().cloned().unwrap_or_default();
-    if !super::incoming::allows_response_topic(client, &properties) {
+    if !super::incoming::allows_response_topic(client, &will.properties) {
         return Err(End::error(
             reason::NOT_AUTHORIZED,
             "the will's Response Topic is not permitted",
         ));
     }
-    let lines = properties.to_header_lines();
+    let lines = will.properties.to_header_lines();
     super::incoming::check_size(client, version, &lines, will.payload)?;
     Ok(Some(Box::new(Will {
         subject,
@@ -62,7 +60,7 @@ fn will_of(
         qos: will.qos.number(),
         retain: will.retain,
         properties: String::from_utf8_lossy(&lines).into_owned(),
-        delay_s: properties.will_delay_s,
+        delay_s: will.properties.will_delay_s,
         user: client.owner().map(|owner| owner.user),
         sender: String::from_utf8_lossy(&client.sender()).into_owned(),
     })))
@@ -129,14 +127,13 @@ impl Session {
     pub async fn open(
         client: &mut impl Client,
         connect: &Connect<'_>,
-        extras: &Extras,
         version: Version,
         mut terms: Terms,
     ) -> Result<Self, End> {
         let requested_s = match version {
             Version::V3 if connect.clean => 0,
             Version::V3 => NEVER,
-            Version::V5 => extras.properties.session_expiry_s.unwrap_or(0),
+            Version::V5 => connect.properties.session_expiry_s.unwrap_or(0),
         };
         let settings = client.settings();
         // MQTT 3.1.1 promises no interval, so its sessions follow the cap as it changes.
@@ -155,7 +152,7 @@ impl Session {
             slot: Slot::default(),
             limits: Limits {
                 version,
-                client_receive_maximum: extras.properties.receive_maximum.unwrap_or(u16::MAX),
+                client_receive_maximum: connect.properties.receive_maximum.unwrap_or(u16::MAX),
                 receive_maximum: terms.receive_maximum,
                 topic_alias_maximum: terms.topic_alias_maximum,
             },
@@ -169,7 +166,7 @@ impl Session {
             retained: super::retained::Retained::default(),
             members: Vec::new(),
         };
-        let will = will_of(client, connect, extras, version)?;
+        let will = will_of(client, connect, version)?;
         for _ in 0..ATTEMPTS_MAX {
             let (slot, stored) = take_over(client, connect).await?;
             session.slot = slot;

@@ -6,7 +6,7 @@
 //! acknowledge its messages: such a subscription is protected.
 
 use natterjack_mqtt::v5::encode::Control;
-use natterjack_mqtt::v5::{Extras, FilterOptions, RetainHandling, SubscriptionOptions, reason};
+use natterjack_mqtt::v5::{RetainHandling, SubscriptionOptions, reason};
 use natterjack_mqtt::{Filter, Packet, QoS};
 
 use super::{End, RETRY_MS, Session};
@@ -112,18 +112,11 @@ impl Session {
         client: &mut impl Client,
         id: u16,
         filters: &[Filter<'_>],
-        extras: &Extras,
+        subscription_id: u32,
     ) {
         let mut codes = Vec::with_capacity(filters.len());
         for (position, filter) in filters.iter().enumerate() {
-            let options = extras.options.get(position).copied().unwrap_or_default();
-            let granted = self.add(
-                client,
-                filter,
-                options,
-                extras.properties.subscription_id,
-                position,
-            );
+            let granted = self.add(client, filter, subscription_id, position);
             codes.push(granted.map_or_else(|code| code, QoS::number));
         }
         self.changes.answers.push(Control::SubAck { id, codes });
@@ -133,7 +126,6 @@ impl Session {
         &mut self,
         client: &mut impl Client,
         filter: &Filter<'_>,
-        requested: FilterOptions,
         id: u32,
         position: usize,
     ) -> Result<QoS, u8> {
@@ -161,12 +153,12 @@ impl Session {
         }
         let options = SubscriptionOptions {
             qos,
-            no_local: requested.no_local,
-            retain_as_published: requested.retain_as_published,
+            no_local: filter.options.no_local,
+            retain_as_published: filter.options.retain_as_published,
             id,
         };
         let wants_retained = !is_shared(&key)
-            && match requested.retain_handling {
+            && match filter.options.retain_handling {
                 RetainHandling::Always => true,
                 RetainHandling::IfNew => previous.is_none(),
                 RetainHandling::Never => false,

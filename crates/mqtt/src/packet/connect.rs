@@ -2,7 +2,7 @@
 
 use super::fields::{Fields, check_string};
 use crate::error::{PacketError, Quoted};
-use crate::v5::{Extras, Place, Properties, Version};
+use crate::v5::{Place, Properties, Version};
 use crate::{QoS, topic};
 
 const CLEAN: u8 = 0x02;
@@ -24,6 +24,8 @@ pub struct Will<'a> {
     pub qos: QoS,
     /// The Will Retain flag.
     pub retain: bool,
+    /// Properties of the message, and the Will Delay Interval.
+    pub properties: Properties,
 }
 
 /// The first packet of a client.
@@ -41,6 +43,8 @@ pub struct Connect<'a> {
     pub user: Option<&'a str>,
     /// The password.
     pub password: Option<&'a [u8]>,
+    /// Properties of the connection and the session.
+    pub properties: Properties,
 }
 
 /// A parse error.
@@ -67,25 +71,25 @@ pub(super) fn version(bytes: &[u8]) -> Option<Version> {
 }
 
 /// Parses the body of a CONNECT.
-pub(super) fn parse<'a>(body: &'a [u8], extras: Option<&mut Extras>) -> Result<Connect<'a>, Refused<'a>> {
+pub(super) fn parse(body: &[u8], version: Version) -> Result<Connect<'_>, Refused<'_>> {
     let mut id: &[u8] = b"";
-    read(&mut Fields(body), &mut id, extras).map_err(|error| Refused { error, id: Some(id) })
+    read(&mut Fields(body), &mut id, version).map_err(|error| Refused { error, id: Some(id) })
 }
 
 fn read<'a>(
     fields: &mut Fields<'a>,
     id: &mut &'a [u8],
-    mut extras: Option<&mut Extras>,
+    version: Version,
 ) -> Result<Connect<'a>, PacketError> {
-    let is_v5 = extras.is_some();
+    let is_v5 = version == Version::V5;
     match fields.bytes("protocol name")? {
         b"MQTT" => {}
         b"MQIsdp" => return Err(PacketError::OldProtocol(Quoted::new(b"MQIsdp"))),
         other => return Err(PacketError::Protocol(Quoted::new(other))),
     }
-    let version = fields.byte("protocol level")?;
-    if version != 4 + u8::from(is_v5) {
-        return Err(PacketError::Version(version));
+    let level = fields.byte("protocol level")?;
+    if level != 4 + u8::from(is_v5) {
+        return Err(PacketError::Version(level));
     }
     let flags = fields.byte("flags")?;
     check_flags(flags)?;
@@ -93,19 +97,16 @@ fn read<'a>(
         return Err(PacketError::PasswordOnly);
     }
     let keep_alive_s = fields.number("keep alive")?;
-    if let Some(extras) = &mut extras {
-        extras.properties = Properties::parse(fields, Place::Connect)?;
-    }
+    let properties = Properties::parse(fields, Place::Connect, version)?;
     *id = fields.bytes("client ID")?;
     let clean = flags & CLEAN != 0;
     if id.is_empty() && !clean && !is_v5 {
         return Err(PacketError::EmptyId);
     }
     let name = check_string(id, "client ID")?;
-    if let Some(extras) = extras.filter(|_| flags & WILL != 0) {
-        extras.will = Some(Box::new(Properties::parse(fields, Place::Will)?));
-    }
-    let will = (flags & WILL != 0).then(|| will(flags, fields)).transpose()?;
+    let will = (flags & WILL != 0)
+        .then(|| will(flags, fields, version))
+        .transpose()?;
     let user = (flags & USER != 0)
         .then(|| user(fields, is_v5))
         .transpose()?
@@ -123,6 +124,7 @@ fn read<'a>(
         will,
         user,
         password,
+        properties,
     })
 }
 
@@ -155,7 +157,8 @@ pub(super) fn check_id_is_token(id: &str) -> Result<(), Refused<'_>> {
     })
 }
 
-fn will<'a>(flags: u8, fields: &mut Fields<'a>) -> Result<Will<'a>, PacketError> {
+fn will<'a>(flags: u8, fields: &mut Fields<'a>, version: Version) -> Result<Will<'a>, PacketError> {
+    let properties = Properties::parse(fields, Place::Will, version)?;
     let name = fields.string("Will topic")?;
     if name.is_empty() {
         return Err(PacketError::EmptyWillTopic);
@@ -166,6 +169,7 @@ fn will<'a>(flags: u8, fields: &mut Fields<'a>) -> Result<Will<'a>, PacketError>
         payload: fields.bytes("Will message")?,
         qos: QoS::from_number(flags >> 3 & 3).unwrap_or_default(),
         retain: flags & WILL_RETAIN != 0,
+        properties,
     })
 }
 

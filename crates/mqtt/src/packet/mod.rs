@@ -1,4 +1,7 @@
 //! Parses the packets of clients in place. The body of a packet is parsed only once it is complete.
+//!
+//! Both versions yield the same types. In a packet of MQTT 3.1.1, properties and options have their defaults, and the
+//! reason code is [`reason::SUCCESS`].
 
 mod connect;
 pub(crate) mod fields;
@@ -9,7 +12,7 @@ pub use connect::{Connect, Refused, Will};
 
 use crate::encode::REMAINING_MAX;
 use crate::error::PacketError;
-use crate::v5::{Decoder, Extras, FilterOptions, Place, Properties, RetainHandling, Version, split_shared};
+use crate::v5::{Decoder, FilterOptions, Place, Properties, RetainHandling, Version, reason, split_shared};
 use crate::{QoS, topic};
 use fields::Fields;
 
@@ -19,7 +22,7 @@ const OVERHEAD_MAX: usize = 65_535 + 2 + 2 + 5;
 /// A PUBLISH from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish<'a> {
-    /// Topic of the message.
+    /// Topic of the message. Empty, like the subject, if the packet has only a Topic Alias.
     pub topic: &'a str,
     /// The topic as a NATS subject.
     pub subject: Vec<u8>,
@@ -33,6 +36,8 @@ pub struct Publish<'a> {
     pub retain: bool,
     /// The DUP flag: the client may have sent the message before.
     pub dup: bool,
+    /// Properties of the message.
+    pub properties: Properties,
 }
 
 impl Publish<'_> {
@@ -50,6 +55,17 @@ pub struct Filter<'a> {
     pub topic: &'a str,
     /// The requested QoS.
     pub qos: QoS,
+    /// The other subscription options.
+    pub options: FilterOptions,
+}
+
+/// A PUBACK, PUBREC, PUBREL or PUBCOMP. Its Reason String and User Properties are checked, and dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ack {
+    /// Packet identifier.
+    pub id: u16,
+    /// Reason code.
+    pub reason: u8,
 }
 
 /// A packet from a client.
@@ -60,19 +76,21 @@ pub enum Packet<'a> {
     /// PUBLISH.
     Publish(Publish<'a>),
     /// PUBACK: the client has received a QoS 1 message.
-    PubAck(u16),
+    PubAck(Ack),
     /// PUBREC: the client has received a QoS 2 message.
-    PubRec(u16),
+    PubRec(Ack),
     /// PUBREL: the client releases its QoS 2 message for delivery.
-    PubRel(u16),
+    PubRel(Ack),
     /// PUBCOMP: the client has completed a QoS 2 delivery.
-    PubComp(u16),
+    PubComp(Ack),
     /// SUBSCRIBE.
     Subscribe {
         /// Packet identifier.
         id: u16,
         /// The filters.
         filters: Vec<Filter<'a>>,
+        /// Properties, among them the Subscription Identifier.
+        properties: Properties,
     },
     /// UNSUBSCRIBE.
     Unsubscribe {
@@ -84,7 +102,12 @@ pub enum Packet<'a> {
     /// PINGREQ.
     Ping,
     /// DISCONNECT.
-    Disconnect,
+    Disconnect {
+        /// Reason code. Any other than [`reason::SUCCESS`] leaves the will in force.
+        reason: u8,
+        /// Properties, among them a new Session Expiry Interval.
+        properties: Properties,
+    },
 }
 
 /// Result of one call to the parser.
@@ -117,7 +140,7 @@ impl Parser {
     /// # Errors
     /// If the packet is malformed or too large.
     pub fn parse<'a>(&self, bytes: &'a [u8]) -> Result<Step<'a>, Refused<'a>> {
-        let step = parse(bytes, self.max_payload, None)?;
+        let step = parse(bytes, self.max_payload, Version::V3)?;
         if let Step::Packet {
             packet: Packet::Connect(connect),
             ..
@@ -138,17 +161,12 @@ impl Decoder {
         if self.version.is_none() {
             self.version = connect::version(bytes);
         }
-        if self.version() == Version::V3 {
-            return parse(bytes, max_payload, None);
-        }
-        self.extras = Extras::default();
-        parse(bytes, max_payload, Some(&mut self.extras))
+        parse(bytes, max_payload, self.version())
     }
 }
 
-/// Parses a packet of MQTT 5 if `extras` is given, else of 3.1.1.
 #[inline]
-fn parse<'a>(bytes: &'a [u8], max: usize, extras: Option<&mut Extras>) -> Result<Step<'a>, Refused<'a>> {
+fn parse(bytes: &[u8], max: usize, version: Version) -> Result<Step<'_>, Refused<'_>> {
     let Some(first) = bytes.first() else {
         return Ok(Step::Incomplete { needed: None });
     };
@@ -156,15 +174,15 @@ fn parse<'a>(bytes: &'a [u8], max: usize, extras: Option<&mut Extras>) -> Result
         return Ok(Step::Incomplete { needed: None });
     };
     let packet_len = 1 + start + len;
-    if len > max.saturating_add(OVERHEAD_MAX) || (extras.is_some() && packet_len > max) {
+    if len > max.saturating_add(OVERHEAD_MAX) || (version == Version::V5 && packet_len > max) {
         return Err(PacketError::TooLarge { size: len, max }.into());
     }
-    check_fixed_header(*first, len, extras.is_some())?;
+    check_fixed_header(*first, len, version)?;
     let Some(body) = bytes.get(1 + start..packet_len) else {
         let needed = Some(packet_len);
         return Ok(Step::Incomplete { needed });
     };
-    let packet = parse_body(*first, body, extras)?;
+    let packet = parse_body(*first, body, version)?;
     Ok(Step::Packet {
         packet,
         len: packet_len,
@@ -188,7 +206,7 @@ fn remaining_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError>
 }
 
 /// Validates the flags and the Remaining Length against the packet type.
-fn check_fixed_header(first: u8, len: usize, is_v5: bool) -> Result<(), PacketError> {
+fn check_fixed_header(first: u8, len: usize, version: Version) -> Result<(), PacketError> {
     let (kind, flags) = (first & 0xf0, first & 0x0f);
     let expected = match kind {
         0x30 => return Ok(()),
@@ -200,7 +218,7 @@ fn check_fixed_header(first: u8, len: usize, is_v5: bool) -> Result<(), PacketEr
         return Err(PacketError::Flags { flags, kind });
     }
     let fixed = match kind {
-        0x40 | 0x50 | 0x60 | 0x70 | 0xe0 if is_v5 => return Ok(()),
+        0x40 | 0x50 | 0x60 | 0x70 | 0xe0 if version == Version::V5 => return Ok(()),
         0x40 | 0x50 | 0x60 | 0x70 => 2,
         0xc0 | 0xe0 => 0,
         _ => return Ok(()),
@@ -211,41 +229,56 @@ fn check_fixed_header(first: u8, len: usize, is_v5: bool) -> Result<(), PacketEr
     Ok(())
 }
 
-fn parse_body<'a>(first: u8, body: &'a [u8], extras: Option<&mut Extras>) -> Result<Packet<'a>, Refused<'a>> {
-    let mut fields = Fields(body);
-    let (packet, place) = match first & 0xf0 {
-        0x10 => return Ok(Packet::Connect(Box::new(connect::parse(body, extras)?))),
-        0x30 => return Ok(Packet::Publish(publish(first, &mut fields, extras)?)),
-        0x80 => return Ok(subscribe(&mut fields, extras)?),
-        0xa0 => return Ok(unsubscribe(&mut fields, extras.is_some())?),
-        0xc0 => return Ok(Packet::Ping),
-        0x40 => (Packet::PubAck(fields.packet_id()?), Place::Ack),
-        0x50 => (Packet::PubRec(fields.packet_id()?), Place::Ack),
-        0x60 => (Packet::PubRel(fields.packet_id()?), Place::Ack),
-        0x70 => (Packet::PubComp(fields.packet_id()?), Place::Ack),
-        _ => (Packet::Disconnect, Place::Disconnect),
-    };
-    // The reason code and the properties are both optional.
-    if let Some(extras) = extras.filter(|_| !fields.0.is_empty()) {
-        extras.reason = fields.byte("reason code")?;
-        if !fields.0.is_empty() {
-            extras.properties = Properties::parse(&mut fields, place)?;
+fn parse_body(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, Refused<'_>> {
+    let fields = &mut Fields(body);
+    Ok(match first & 0xf0 {
+        0x10 => Packet::Connect(Box::new(connect::parse(body, version)?)),
+        0x30 => Packet::Publish(publish(first, fields, version)?),
+        0x40 => Packet::PubAck(ack(fields, version)?),
+        0x50 => Packet::PubRec(ack(fields, version)?),
+        0x60 => Packet::PubRel(ack(fields, version)?),
+        0x70 => Packet::PubComp(ack(fields, version)?),
+        0x80 => subscribe(fields, version)?,
+        0xa0 => unsubscribe(fields, version)?,
+        0xc0 => Packet::Ping,
+        _ => {
+            let (reason, properties) = reason_and_properties(fields, Place::Disconnect, version)?;
+            Packet::Disconnect { reason, properties }
         }
-        fields.finish()?;
-    }
-    Ok(packet)
+    })
 }
 
-fn publish<'a>(
-    first: u8,
-    fields: &mut Fields<'a>,
-    extras: Option<&mut Extras>,
-) -> Result<Publish<'a>, PacketError> {
+fn ack(fields: &mut Fields<'_>, version: Version) -> Result<Ack, PacketError> {
+    let id = fields.packet_id()?;
+    let (reason, _) = reason_and_properties(fields, Place::Ack, version)?;
+    Ok(Ack { id, reason })
+}
+
+/// Reads the end of an acknowledgement or a DISCONNECT, where both parts are optional. In MQTT 3.1.1,
+/// [`check_fixed_header`] leaves no room for them.
+#[inline]
+fn reason_and_properties(
+    fields: &mut Fields<'_>,
+    place: Place,
+    version: Version,
+) -> Result<(u8, Properties), PacketError> {
+    let (mut reason, mut properties) = (reason::SUCCESS, Properties::default());
+    if !fields.0.is_empty() {
+        reason = fields.byte("reason code")?;
+    }
+    if !fields.0.is_empty() {
+        properties = Properties::parse(fields, place, version)?;
+    }
+    fields.finish()?;
+    Ok((reason, properties))
+}
+
+fn publish<'a>(first: u8, fields: &mut Fields<'a>, version: Version) -> Result<Publish<'a>, PacketError> {
     let level = first >> 1 & 3;
     let qos = QoS::from_number(level).ok_or(PacketError::QoS(level))?;
     let topic = fields.string("topic")?;
     let subject = match topic {
-        "" if extras.is_none() => return Err(PacketError::EmptyTopic),
+        "" if version == Version::V3 => return Err(PacketError::EmptyTopic),
         "" => Vec::new(),
         topic => topic::to_subject(topic)?,
     };
@@ -256,14 +289,12 @@ fn publish<'a>(
             return Err(PacketError::ZeroPublishId(level));
         }
     }
-    if let Some(extras) = extras {
-        extras.properties = Properties::parse(fields, Place::Publish)?;
-        if topic.is_empty() && extras.properties.topic_alias.is_none() {
-            return Err(PacketError::EmptyTopic);
-        }
-        if qos == QoS::AtMostOnce && first & 8 != 0 {
-            return Err(PacketError::Malformed("DUP flag with QoS 0"));
-        }
+    let properties = Properties::parse(fields, Place::Publish, version)?;
+    if topic.is_empty() && properties.topic_alias.is_none() {
+        return Err(PacketError::EmptyTopic);
+    }
+    if version == Version::V5 && qos == QoS::AtMostOnce && first & 8 != 0 {
+        return Err(PacketError::Malformed("DUP flag with QoS 0"));
     }
     Ok(Publish {
         topic,
@@ -273,6 +304,7 @@ fn publish<'a>(
         id,
         retain: first & 1 != 0,
         dup: first & 8 != 0,
+        properties,
     })
 }
 
@@ -295,36 +327,34 @@ fn filter_options(byte: u8, filter: &str) -> Result<FilterOptions, PacketError> 
     })
 }
 
-fn subscribe<'a>(
-    fields: &mut Fields<'a>,
-    mut extras: Option<&mut Extras>,
-) -> Result<Packet<'a>, PacketError> {
+fn subscribe<'a>(fields: &mut Fields<'a>, version: Version) -> Result<Packet<'a>, PacketError> {
     let id = fields.packet_id()?;
-    if let Some(extras) = &mut extras {
-        extras.properties = Properties::parse(fields, Place::Subscribe)?;
-    }
+    let properties = Properties::parse(fields, Place::Subscribe, version)?;
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         let topic = filter(fields)?;
         let mut level = fields.byte("QoS")?;
-        if let Some(extras) = &mut extras {
-            extras.options.push(filter_options(level, topic)?);
+        let mut options = FilterOptions::default();
+        if version == Version::V5 {
+            options = filter_options(level, topic)?;
             level &= 3;
         }
         let qos = QoS::from_number(level).ok_or(PacketError::SubscribeQoS(level))?;
-        filters.push(Filter { topic, qos });
+        filters.push(Filter { topic, qos, options });
     }
     if filters.is_empty() {
         return Err(PacketError::NoFilter("subscribe"));
     }
-    Ok(Packet::Subscribe { id, filters })
+    Ok(Packet::Subscribe {
+        id,
+        filters,
+        properties,
+    })
 }
 
-fn unsubscribe<'a>(fields: &mut Fields<'a>, is_v5: bool) -> Result<Packet<'a>, PacketError> {
+fn unsubscribe<'a>(fields: &mut Fields<'a>, version: Version) -> Result<Packet<'a>, PacketError> {
     let id = fields.packet_id()?;
-    if is_v5 {
-        Properties::parse(fields, Place::Unsubscribe)?;
-    }
+    Properties::parse(fields, Place::Unsubscribe, version)?;
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         filters.push(filter(fields)?);

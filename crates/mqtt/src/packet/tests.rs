@@ -195,13 +195,23 @@ fn subscriptions_keep_their_order() {
         Filter {
             topic: "a/#",
             qos: QoS::AtLeastOnce,
+            options: FilterOptions::default(),
         },
         Filter {
             topic: "b",
             qos: QoS::ExactlyOnce,
+            options: FilterOptions::default(),
         },
     ];
-    assert_eq!(parse_complete(&bytes), Packet::Subscribe { id: 9, filters });
+    let properties = Properties::default();
+    assert_eq!(
+        parse_complete(&bytes),
+        Packet::Subscribe {
+            id: 9,
+            filters,
+            properties
+        }
+    );
 }
 
 #[test]

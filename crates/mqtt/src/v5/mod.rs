@@ -78,26 +78,11 @@ impl SubscriptionOptions {
     }
 }
 
-/// The parts of a packet that [`Packet`](crate::Packet) has no fields for. In MQTT 3.1.1 they are empty.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Extras {
-    /// The properties of the packet.
-    pub properties: Properties,
-    /// CONNECT: the properties of the will.
-    pub will: Option<Box<Properties>>,
-    /// SUBSCRIBE: the options of each filter.
-    pub options: Vec<FilterOptions>,
-    /// The reason code of an acknowledgement or a DISCONNECT.
-    pub reason: u8,
-}
-
 /// Parses the packets of one connection, in either version.
 #[derive(Debug, Default)]
 pub struct Decoder {
     /// Set by the first CONNECT, even if that is refused.
     pub(crate) version: Option<Version>,
-    /// Belongs to the last packet. A PUBLISH that only has a topic alias has an empty topic and subject.
-    pub extras: Extras,
 }
 
 impl Decoder {

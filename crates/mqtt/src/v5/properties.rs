@@ -1,5 +1,6 @@
 //! Parses the properties that clients send.
 
+use super::Version;
 use crate::PacketError;
 use crate::packet::fields::Fields;
 
@@ -113,8 +114,21 @@ pub(super) fn is_topic_name(topic: &str) -> bool {
 }
 
 impl Properties {
+    /// Reads the properties of a packet of `version`. MQTT 3.1.1 has none.
+    #[inline]
+    pub(crate) fn parse(
+        packet: &mut Fields<'_>,
+        place: Place,
+        version: Version,
+    ) -> Result<Self, PacketError> {
+        match version {
+            Version::V3 => Ok(Self::default()),
+            Version::V5 => Self::parse_list(packet, place),
+        }
+    }
+
     /// Reads a length and the properties that follow it.
-    pub(crate) fn parse(packet: &mut Fields<'_>, place: Place) -> Result<Self, PacketError> {
+    fn parse_list(packet: &mut Fields<'_>, place: Place) -> Result<Self, PacketError> {
         let mut fields = packet.section("properties")?;
         let (mut properties, mut seen) = (Self::default(), 0_u64);
         while !fields.0.is_empty() {

@@ -6,7 +6,7 @@ use super::encode::{Control, Encoder, Outgoing, Terms};
 use super::*;
 use crate::fuzz::{check_properties, fuzz_one};
 use crate::message::{Message, queued_qos};
-use crate::{Packet, QoS, Step};
+use crate::{Ack, Filter, Packet, QoS, Step};
 
 const V5: Encoder = Encoder {
     version: Version::V5,
@@ -39,45 +39,83 @@ fn connect_sets_the_version() {
         (connect.id, connect.user, connect.password),
         ("a.b", None, Some(&b"p"[..]))
     );
-    let Extras { properties, will, .. } = &decoder.extras;
+    let (properties, will) = (&connect.properties, &connect.will);
     assert_eq!(
         (properties.session_expiry_s, properties.receive_maximum),
         (Some(9), Some(2))
     );
     assert_eq!(
-        (decoder.version(), will.as_ref().unwrap().will_delay_s),
+        (decoder.version(), will.as_ref().unwrap().properties.will_delay_s),
         (Version::V5, 3)
     );
     fuzz_one(&bytes);
 }
 
+fn decode(bytes: &[u8]) -> Packet<'_> {
+    match connected().decode(bytes, 100) {
+        Ok(Step::Packet { packet, len }) if len == bytes.len() => packet,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
-fn subscription_options_and_reasons_parse() {
-    let mut decoder = connected();
-    decoder
-        .decode(&packet(0x82, b"\0\x01\x03\x0b\x80\x01\0\x01a\x2e"), 100)
-        .unwrap();
+fn each_filter_has_its_options() {
+    let filter = |topic, qos, options| Filter { topic, qos, options };
     let options = FilterOptions {
         no_local: true,
         retain_as_published: true,
         retain_handling: RetainHandling::Never,
     };
+    let expected = Packet::Subscribe {
+        id: 1,
+        filters: vec![
+            filter("a", QoS::ExactlyOnce, options),
+            filter("b", QoS::AtLeastOnce, FilterOptions::default()),
+        ],
+        properties: Properties {
+            subscription_id: 128,
+            ..Properties::default()
+        },
+    };
     assert_eq!(
-        (
-            decoder.extras.properties.subscription_id,
-            &decoder.extras.options[..]
-        ),
-        (128, &[options][..])
+        decode(&packet(0x82, b"\0\x01\x03\x0b\x80\x01\0\x01a\x2e\0\x01b\x01")),
+        expected
     );
-    for (first, body, reason) in [
-        (0x50, &b"\0\x01\x97"[..], 0x97),
-        (0x40, b"\0\x01", 0),
-        (0xe0, b"\x04\0", 4),
-        (0xe0, b"", 0),
+}
+
+#[test]
+fn reason_codes_and_their_properties_are_optional() {
+    let ack = |reason| Ack { id: 1, reason };
+    let disconnect = |reason, session_expiry_s| Packet::Disconnect {
+        reason,
+        properties: Properties {
+            session_expiry_s,
+            ..Properties::default()
+        },
+    };
+    for (first, body, expected) in [
+        (0x40, &b"\0\x01"[..], Packet::PubAck(ack(0))),
+        (0x50, b"\0\x01\x97", Packet::PubRec(ack(0x97))),
+        (0x62, b"\0\x01\x92\0", Packet::PubRel(ack(0x92))),
+        (0x70, b"\0\x01\x92\x04\x1f\0\x01x", Packet::PubComp(ack(0x92))),
+        (0xe0, b"", disconnect(0, None)),
+        (0xe0, b"\x04\0", disconnect(4, None)),
+        (0xe0, b"\0\x05\x11\0\0\0\x09", disconnect(0, Some(9))),
     ] {
-        decoder.decode(&packet(first, body), 100).unwrap();
-        assert_eq!(decoder.extras.reason, reason);
+        assert_eq!(decode(&packet(first, body)), expected);
     }
+}
+
+#[test]
+fn a_topic_alias_can_replace_the_topic() {
+    let bytes = packet(0x30, b"\0\0\x03\x23\0\x02x");
+    let Packet::Publish(publish) = decode(&bytes) else {
+        panic!("no PUBLISH")
+    };
+    assert_eq!(
+        (publish.topic, publish.properties.topic_alias, publish.payload),
+        ("", Some(2), &b"x"[..])
+    );
 }
 
 fn code_for(first: u8, body: &[u8]) -> u8 {

@@ -1,5 +1,7 @@
 //! Encodes the packets that a server sends, appending them to a buffer.
 
+use prost::encoding::encode_varint;
+
 use crate::QoS;
 
 /// CONNACK return code: connection accepted.
@@ -94,16 +96,9 @@ pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], options: Delivery, len: usi
     true
 }
 
-/// Appends `len` as a variable-length integer, seven bits per byte.
-pub(crate) fn put_length(out: &mut Vec<u8>, mut len: usize) {
-    loop {
-        let low = u8::try_from(len & 0x7f).unwrap_or(0);
-        len >>= 7;
-        out.push(low | if len > 0 { 0x80 } else { 0 });
-        if len == 0 {
-            return;
-        }
-    }
+/// Appends `len` as a Variable Byte Integer, which is the same as protobuf's varint.
+pub(crate) fn put_length(out: &mut Vec<u8>, len: usize) {
+    encode_varint(len as u64, out);
 }
 
 #[cfg(test)]
@@ -142,6 +137,24 @@ mod tests {
                 ("a/b", 513, options.qos)
             );
             assert!(publish.retain && publish.dup);
+        }
+    }
+
+    #[test]
+    fn lengths_match_the_specification() {
+        for (len, expected) in [
+            (0, &[0][..]),
+            (127, &[0x7f]),
+            (128, &[0x80, 1]),
+            (16_383, &[0xff, 0x7f]),
+            (16_384, &[0x80, 0x80, 1]),
+            (2_097_151, &[0xff, 0xff, 0x7f]),
+            (2_097_152, &[0x80, 0x80, 0x80, 1]),
+            (REMAINING_MAX, &[0xff, 0xff, 0xff, 0x7f]),
+        ] {
+            let mut out = Vec::new();
+            put_length(&mut out, len);
+            assert_eq!(out, expected, "{len}");
         }
     }
 

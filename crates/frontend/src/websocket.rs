@@ -82,14 +82,12 @@ pub fn listen(broker: &Broker) -> Result<Option<Listener>, ListenError> {
 
 /// Accepts WebSocket clients until the task is aborted.
 pub async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
-    let Some(mut listener) = listener else {
+    let Some(listener) = listener else {
         return pending().await;
     };
     let mut handshakes = PendingHandshakes::default();
     let budget = Arc::new(Semaphore::new(head::SHARED_BYTES));
-    loop {
-        let incoming = listener.next().await;
-        let uses_reserved_fd = incoming.uses_reserved_fd;
+    let start_handshake = |incoming: Incoming| {
         let address = incoming.address.ip();
         let has_capacity = {
             let config = broker.config.load();
@@ -102,10 +100,8 @@ pub async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
             let task = tokio::spawn(open(Arc::clone(&broker), incoming, Arc::clone(&budget)));
             handshakes.push(task.abort_handle());
         }
-        if uses_reserved_fd {
-            listener.back_off_for_reserved_fd().await;
-        }
-    }
+    };
+    listener.accept_all(start_handshake).await;
 }
 
 /// Handshake tasks, oldest first. May include finished ones until the next sweep.
@@ -135,7 +131,6 @@ impl PendingHandshakes {
 async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
     let config = broker.config.load_full();
     let Some(port) = &config.tls.websocket else { return };
-    let _unsupported = incoming.stream.set_nodelay(true);
     let slot = Slot::take(&broker, incoming.address.ip());
     let (address, uses_reserved_fd) = (incoming.address, incoming.uses_reserved_fd);
     let handshake = Handshake {

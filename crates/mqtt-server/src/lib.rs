@@ -23,17 +23,17 @@ use std::sync::atomic::Ordering;
 
 use natterjack_broker::account::Account;
 use natterjack_broker::broker::Broker;
-use natterjack_broker::conn::{CloseReason, Conn};
+use natterjack_broker::conn::CloseReason;
 use natterjack_broker::mqtt::MqttHooks;
 use natterjack_broker::preempt;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_config::Tls;
+use natterjack_frontend::client::accept::{new_conn, spawn_client};
 use natterjack_mqtt::message::Message;
 use natterjack_net::format::seconds;
-use natterjack_net::listen::{self, BindError, Incoming, Listener};
+use natterjack_net::listen::{self, BindError, Listener};
 use natterjack_net::socket::io::Io;
-use natterjack_net::spawn::spawn_isolated;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -143,46 +143,24 @@ pub fn start(broker: &Arc<Broker>) -> Result<Arc<Mqtt>, ListenError> {
     Ok(mqtt)
 }
 
-async fn accept(broker: Arc<Broker>, mqtt: Arc<Mqtt>, mut listener: Listener) {
-    loop {
-        let Incoming {
-            stream,
-            address,
-            uses_reserved_fd,
-        } = listener.next().await;
-        let _unsupported = stream.set_nodelay(true);
-        admit(&broker, &mqtt, Io::tcp(stream), address, uses_reserved_fd);
-        if uses_reserved_fd {
-            listener.back_off_for_reserved_fd().await;
-        }
-    }
+async fn accept(broker: Arc<Broker>, mqtt: Arc<Mqtt>, listener: Listener) {
+    listener
+        .accept_all(|incoming| {
+            let io = Io::tcp(incoming.stream);
+            admit(&broker, &mqtt, io, incoming.address, incoming.uses_reserved_fd);
+        })
+        .await;
 }
 
 /// Serves a client at `address`, unless the connection limit is reached or the server is in lame duck mode.
 fn admit(broker: &Arc<Broker>, mqtt: &Arc<Mqtt>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
-    let limits = &broker.options.limits;
-    let conn = Conn::new(
-        broker.next_conn_id(),
-        io,
-        address,
-        broker.global_account(),
-        limits.max_pending_bytes,
-        limits.write_retry,
-    );
-    let conn = Arc::new(conn.into_mqtt());
+    let conn = Arc::new(new_conn(broker, io, address).into_mqtt());
     natterjack_net::debug!("{} - Client connection created", conn.label());
     let is_lame_duck = broker.lame_duck.load(Ordering::Relaxed);
     if broker.on_opened(&conn) && !uses_reserved_fd && !is_lame_duck {
-        let (owner, failed_conn) = (Arc::clone(broker), Arc::clone(&conn));
-        let (broker, mqtt) = (Arc::clone(broker), Arc::clone(mqtt));
-        spawn_isolated(
-            async move { preempt::watched(pin!(connection::serve(broker, mqtt, conn))).await },
-            move || {
-                failed_conn.clean_up_after_panic();
-                owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());
-            },
-        );
-        return;
+        let (owner, mqtt, served) = (Arc::clone(broker), Arc::clone(mqtt), Arc::clone(&conn));
+        let task = async move { preempt::watched(pin!(connection::serve(owner, mqtt, served))).await };
+        return spawn_client(broker, conn, task);
     }
     tracing::error!("{} - maximum connections exceeded", conn.label());
     conn.close(CloseReason::MaxConnectionsExceeded);

@@ -151,6 +151,19 @@ fn open_one(address: SocketAddr) -> IoResult<TcpListener> {
 }
 
 impl Listener {
+    /// Passes each connection to `admit`, until the future is dropped. Backs off after a connection that uses a reserved
+    /// descriptor, which `admit` should refuse.
+    pub async fn accept_all(mut self, mut admit: impl FnMut(Incoming)) {
+        loop {
+            let incoming = self.next().await;
+            let uses_reserved_fd = incoming.uses_reserved_fd;
+            admit(incoming);
+            if uses_reserved_fd {
+                self.back_off_for_reserved_fd().await;
+            }
+        }
+    }
+
     /// Waits for the next connection. After an error such as descriptor exhaustion, logs it and backs off instead of
     /// spinning.
     pub async fn next(&mut self) -> Incoming {

@@ -1,4 +1,4 @@
-//! Accepts NATS clients, and refuses those above the connection limit.
+//! Accepts NATS clients, and refuses those above the connection limit. MQTT clients share the setup of a connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,40 +13,46 @@ use natterjack_proto::{ServerError, encode};
 use crate::client::task::serve;
 
 /// Accepts clients until the task is aborted.
-pub async fn accept(broker: Arc<Broker>, mut listener: Listener) {
-    loop {
-        let incoming = listener.next().await;
-        let io = Io::tcp(incoming.stream);
-        admit(&broker, io, incoming.address, incoming.uses_reserved_fd);
-        if incoming.uses_reserved_fd {
-            listener.back_off_for_reserved_fd().await;
-        }
-    }
+pub async fn accept(broker: Arc<Broker>, listener: Listener) {
+    listener
+        .accept_all(|incoming| {
+            let io = Io::tcp(incoming.stream);
+            admit(&broker, io, incoming.address, incoming.uses_reserved_fd);
+        })
+        .await;
 }
 
 /// Serves a client at `address`, unless a connection limit is reached.
 pub fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
+    serve_or_refuse(broker, Arc::new(new_conn(broker, io, address)), uses_reserved_fd);
+}
+
+/// The connection of a NATS or MQTT client that has yet to log in.
+pub fn new_conn(broker: &Broker, io: Io, address: SocketAddr) -> Conn {
     let limits = &broker.options.limits;
-    let conn = Conn::new(
+    Conn::new(
         broker.next_conn_id(),
         io,
         address,
         broker.global_account(),
         limits.max_pending_bytes,
         limits.write_retry,
-    );
-    serve_or_refuse(broker, Arc::new(conn), uses_reserved_fd);
+    )
+}
+
+/// Spawns the `task` that serves `conn`. If it panics, only this connection is closed.
+pub fn spawn_client(broker: &Arc<Broker>, conn: Arc<Conn>, task: impl Future<Output = ()> + Send + 'static) {
+    let broker = Arc::clone(broker);
+    spawn_isolated(task, move || {
+        conn.clean_up_after_panic();
+        broker.on_closed(&conn, CloseReason::ProtocolViolation, Vec::new());
+    });
 }
 
 /// Serves `conn`, or rejects it if a connection limit is reached.
 pub fn serve_or_refuse(broker: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: bool) {
     if broker.on_opened(&conn) && !uses_reserved_fd {
-        let (owner, failed) = (Arc::clone(broker), Arc::clone(&conn));
-        spawn_isolated(serve(Arc::clone(broker), conn), move || {
-            failed.clean_up_after_panic();
-            owner.on_closed(&failed, CloseReason::ProtocolViolation, Vec::new());
-        });
-        return;
+        return spawn_client(broker, Arc::clone(&conn), serve(Arc::clone(broker), conn));
     }
     let label = conn.label();
     natterjack_net::debug!("{label} - Client connection created");

@@ -1,4 +1,4 @@
-//! What servers and accounts use, against what they are allowed.
+//! The resource usage of servers and accounts, compared with their limits.
 
 use natterjack_jsapi::account::{AccountInfo, Limits};
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{Problem, rules};
 
-/// Share of a limit, in percent, from which it is reported.
+/// Usage is reported from this percentage of its limit.
 const WARNING_PERCENT: u64 = 80;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,14 +14,14 @@ const WARNING_PERCENT: u64 = 80;
 pub struct Usage {
     /// `storage`, `memory`, `streams` or `connections`.
     pub resource: String,
-    /// Such as `R3`, if the account has limits for each number of replicas.
+    /// The tier, such as `R3`, if the account has limits for each number of replicas.
     pub tier: String,
     pub used: u64,
     pub limit: Option<u64>,
 }
 
 impl Usage {
-    /// A negative `limit` is none.
+    /// A negative `limit` means unlimited.
     pub fn new(resource: &str, used: u64, limit: i64) -> Self {
         Self {
             resource: resource.to_owned(),
@@ -31,7 +31,7 @@ impl Usage {
         }
     }
 
-    /// The share of the limit. A limit of 0 turns a resource off, and is no shortage.
+    /// The usage as a percentage of the limit. `None` if unlimited, or if a limit of 0 disables the resource.
     pub fn percent(&self) -> Option<u64> {
         let share = (u128::from(self.used) * 100).checked_div(self.limit?.into())?;
         Some(u64::try_from(share).unwrap_or(u64::MAX))
@@ -70,7 +70,8 @@ pub fn of_server(varz: &Value) -> Vec<Usage> {
     figures.into_iter().filter_map(usage).collect()
 }
 
-/// What the `max_bytes` of a server's streams has reserved. Reserving everything is no fault, so no rule reads this.
+/// The storage and memory that a server's streams reserve with `max_bytes`. Reserving all of it is normal, so no rule
+/// checks this.
 pub fn reserved(varz: &Value) -> Vec<Usage> {
     let usage = |resource: &str| {
         let jetstream = &varz["jetstream"];
@@ -106,7 +107,7 @@ pub fn of_account(account: &AccountInfo) -> Vec<Usage> {
         .collect()
 }
 
-/// Unlike a limit on bytes, a limit of 0 on a number is none.
+/// Converts a limit on a count for [`Usage::new`]. Unlike for bytes, 0 means unlimited.
 const fn count_limit(limit: i64) -> i64 {
     if limit == 0 { -1 } else { limit }
 }

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Occurrences, Problem, collect, is_for_mqtt, plural, rules, since};
 
-/// How long a message must have waited for its consumer to count as stalled.
+/// A consumer counts as stalled once a message has waited this long.
 const STALLED_AFTER: Nanos = Nanos::from_secs(5);
-/// How long a message that was given up or became a dead letter is reported.
+/// How long a finding remains after a message has reached `max_deliver` or become a dead letter.
 const FAILURE_REPORTED_FOR: Nanos = Nanos::from_secs(3600);
 /// An ephemeral consumer with at most this `inactive_threshold` is about to expire if it has no client, not stalled.
 const SELF_REMOVAL_MAX: Nanos = Nanos::from_secs(600);
@@ -17,23 +17,23 @@ const REDELIVERIES_MAX: u64 = 100;
 /// Redelivered messages that are tolerated while no ack arrives. A few may just be poison messages.
 const FRUITLESS_REDELIVERIES_MAX: u64 = 9;
 const BACKLOG_MAX: u64 = 1_000_000;
-/// The reasons of `CONSUMER.EXPLAIN` that are caused by a connected client.
+/// The reasons in `CONSUMER.EXPLAIN` that a connected client causes.
 const CLIENT_REASONS: [&str; 3] = ["flow_control", "request_refused", "pinned"];
 
 /// What only the consumer's server knows. `CONSUMER.EXPLAIN` adds these fields to the info.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Explanation {
-    /// Age of the next message to deliver or redeliver, nanoseconds.
+    /// Age of the next message to deliver or redeliver, in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_age: Option<i64>,
     /// Messages that reached `max_deliver` and have no dead letter.
     pub given_up: Occurrences,
-    /// Dead letters, less those that were redriven.
+    /// Dead letters, not counting redriven ones.
     pub dead_lettered: Occurrences,
     /// Workers' reports that they are still processing a message.
     pub progress: Occurrences,
-    /// Why it delivers nothing, the most urgent first.
+    /// The reasons why the consumer delivers nothing, the most urgent first.
     pub reasons: Vec<Reason>,
 }
 
@@ -48,7 +48,7 @@ pub struct Reason {
 #[derive(Debug)]
 pub struct Facts<'a> {
     pub info: &'a ConsumerInfo,
-    /// Both are unknown with nats-server.
+    /// `None` with nats-server, as is `explanation`.
     pub status: Option<&'a ConsumerStatus>,
     pub explanation: Option<&'a Explanation>,
 }
@@ -127,8 +127,8 @@ impl Facts<'_> {
             .then(|| "messages are waiting, and its deliver subject has no subscriber".to_owned())
     }
 
-    /// The unacknowledged messages that count against `max_ack_pending`. Without a status, assumes that as many are
-    /// delayed as may be.
+    /// The unacknowledged messages that count against `max_ack_pending`. Delayed ones do not; without a status, assumes
+    /// that there are `max_delayed` of those.
     fn counted_acks(&self) -> u64 {
         let exempt = match self.status {
             Some(status) => {
@@ -149,7 +149,7 @@ impl Facts<'_> {
         let max = u64::try_from(self.info.config.max_ack_pending)
             .ok()
             .filter(|max| *max > 0)?;
-        // A busy consumer touches the limit all the time, and a stuck one keeps redelivering.
+        // A busy consumer is often at the limit, and a stuck one keeps redelivering. Only missing acks tell them apart.
         let is_stuck = self.info.num_pending > 0
             && self.has_old_message()
             && self.since_ack() >= STALLED_AFTER
@@ -166,7 +166,7 @@ impl Facts<'_> {
         let info = self.info;
         let given_up = match self.explanation {
             Some(explanation) => explanation.given_up,
-            // A message that was given up stays among the redelivered ones. When that happened is unknown.
+            // `num_redelivered` still counts a message that has reached `max_deliver`. The last delivery stands in for its time.
             None => Occurrences {
                 count: u64::try_from(info.num_redelivered.saturating_sub(info.num_ack_pending)).unwrap_or(0),
                 ago: self.since_delivery().0,
@@ -241,7 +241,7 @@ impl Facts<'_> {
 
 pub fn examine(facts: &Facts<'_>) -> Vec<Problem> {
     let info = facts.info;
-    // These copy for a mirror or source, which has rules of its own.
+    // A direct consumer feeds a mirror or source, which has rules of its own.
     if info.config.direct {
         return Vec::new();
     }

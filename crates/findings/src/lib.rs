@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::rules::{Level, Rule, Scope};
 
-/// A rule that applies, and why.
+/// A rule whose condition is met, with a description of the cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub rule: &'static Rule,
@@ -33,7 +33,7 @@ impl Problem {
     }
 }
 
-/// The server, account, stream or consumer that a finding is about; not a NATS subject. Other names are empty.
+/// The server, account, stream or consumer that a finding is about; not a NATS subject. Fields that do not apply are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Subject {
@@ -69,7 +69,7 @@ pub struct Finding {
 #[serde(default)]
 pub struct Occurrences {
     pub count: u64,
-    /// Time since the latest, nanoseconds.
+    /// Time since the latest occurrence, in nanoseconds.
     pub ago: i64,
 }
 
@@ -97,12 +97,12 @@ fn plural(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Whether the server keeps `stream` for MQTT sessions, which are often offline.
+/// Whether `stream` is one of the server's streams for MQTT sessions, whose clients are often offline.
 fn is_for_mqtt(stream: &str) -> bool {
     stream.starts_with("$MQTT_")
 }
 
-/// The problems among rules with their causes.
+/// Returns a problem for each rule that has a cause.
 fn collect<const N: usize>(causes: [(&'static Rule, Option<String>); N]) -> Vec<Problem> {
     let problem = |(rule, cause): (&'static Rule, Option<String>)| Some(rule.because(cause?));
     causes.into_iter().filter_map(problem).collect()

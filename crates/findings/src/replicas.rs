@@ -5,10 +5,10 @@ use natterjack_jsapi::cluster::{ClusterInfo, PeerInfo};
 
 use crate::{Problem, collect, plural, rules};
 
-/// A leader that has not heard from a replica for this long has lost it. nats-server sets `offline` only minutes after
-/// a crash.
+/// A replica counts as down once it has not responded to its leader for this long. nats-server sets `offline` only
+/// minutes after a crash.
 const SILENCE_MAX: Nanos = Nanos::from_secs(5);
-/// A replica is briefly behind after every write, so only a lag of this many log entries is reported.
+/// The smallest lag that is reported, in log entries. A replica is briefly behind after every write.
 const LAG_MIN: u64 = 1000;
 
 /// Whether `peer` of `group` is offline or has stopped responding.

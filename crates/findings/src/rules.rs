@@ -1,4 +1,4 @@
-//! The list of findings, with causes before their effects.
+//! The list of all rules. A rule comes before the rules for the problems that it can cause.
 
 use serde::Serialize;
 
@@ -31,7 +31,7 @@ pub struct Rule {
     pub name: &'static str,
     pub level: Level,
     pub scope: Scope,
-    /// What to say about one subject, and about several.
+    /// The text that follows the subject in a summary, in the singular and in the plural.
     pub predicate: [&'static str; 2],
     pub advice: &'static str,
 }

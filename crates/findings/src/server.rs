@@ -7,9 +7,9 @@ use crate::capacity::{self, shortage};
 use crate::{Problem, collect, plural, rules, since};
 
 const DAY: Nanos = Nanos::from_secs(86_400);
-/// Let's Encrypt and cert-manager renew a certificate of 90 days well before this.
+/// How long before its expiry a certificate is reported. Let's Encrypt and cert-manager renew one of 90 days much earlier.
 const EXPIRY_WARNING: Nanos = Nanos::from_secs(14 * 86_400);
-/// How long a client that was closed for being slow is reported.
+/// How long a finding remains after a client was closed for being slow.
 const CLOSED_REPORTED_FOR: Nanos = Nanos::from_secs(3600);
 
 #[derive(Debug)]
@@ -17,12 +17,12 @@ pub struct Facts<'a> {
     pub varz: &'a Value,
     /// The error of `/healthz`, if it fails.
     pub health_error: Option<&'a str>,
-    /// The clients of `/slowz`; null if they are unknown.
+    /// The response of `/slowz`; null if it is unavailable.
     pub slowz: &'a Value,
     pub now: GoTime,
 }
 
-/// The listeners in `/varz` that have a certificate, each with its end of validity.
+/// The listeners in `/varz` that have a certificate, each with its expiry.
 pub fn certificates(varz: &Value) -> Vec<(&'static str, GoTime)> {
     let blocks = ["cluster", "gateway", "leaf", "mqtt", "websocket"].map(|name| (name, &varz[name]));
     let expiry = |(name, block): (&'static str, &Value)| {
@@ -56,7 +56,7 @@ fn expiring(facts: &Facts<'_>) -> Option<String> {
 
 fn slow_clients(facts: &Facts<'_>) -> Option<String> {
     if facts.varz["natterjack"].is_null() {
-        // nats-server only counts them.
+        // nats-server has no `/slowz`, only a count of slow consumers.
         let count = facts.varz["slow_consumers"].as_u64().filter(|count| *count > 0)?;
         return Some(format!(
             "since it started, {} could not keep up",

@@ -9,10 +9,10 @@ use crate::{Occurrences, Problem, collect, is_for_mqtt, plural, rules, since};
 
 const MINUTE: Nanos = Nanos::from_secs(60);
 const DAY: Nanos = Nanos::from_secs(86_400);
-/// How long a refused publish is reported.
+/// How long a finding remains after a refused publish.
 const REFUSAL_REPORTED_FOR: Nanos = Nanos::from_secs(300);
 const FULL_PERCENT: u64 = 90;
-/// Messages by which a mirror or source may be behind.
+/// The largest lag of a mirror or source that is not reported, in messages.
 const SOURCE_LAG_MAX: u64 = 10_000;
 
 /// A limit at which a stream refuses messages.
@@ -27,8 +27,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The limit that `error` names. Other refusals are part of how applications work, as with optimistic locking, or
-    /// are malformed messages.
+    /// The limit that `error` names, if any. Other errors are no findings: applications expect them, as with optimistic
+    /// locking, or the message was malformed.
     pub fn of(error: &ApiError) -> Option<Self> {
         if *error == errors::INSUFFICIENT_RESOURCES {
             Some(Self::Server)
@@ -51,7 +51,7 @@ impl Limit {
 pub struct Refusals {
     #[serde(flatten)]
     pub occurrences: Occurrences,
-    /// The limit of the latest one.
+    /// The limit that caused the latest refusal.
     pub limit: Limit,
 }
 
@@ -85,7 +85,7 @@ fn refusing(facts: &Facts<'_>) -> Option<String> {
     ))
 }
 
-/// The problem of a replica with this `state`, which need not be the leader, if it has damaged messages.
+/// Reports the damaged messages in the `state` of a replica, which need not be the leader.
 pub fn examine_damage(state: &StreamState) -> Option<Problem> {
     let lost = state.lost.as_ref()?.msgs.as_ref()?.len() as u64;
     (lost > 0).then(|| rules::DAMAGED_MESSAGES.because(format!("{} cannot be read", plural(lost, "message"))))
@@ -105,7 +105,7 @@ fn disconnected(facts: &Facts<'_>) -> Option<String> {
             "it cannot read from {}: {}",
             origin.name, error.description
         )),
-        // A negative time means never, which is normal for a new stream.
+        // A negative `active` means that the origin has never responded, which is normal for a new stream.
         None => (origin.active > MINUTE || (origin.active.0 < 0 && !is_new))
             .then(|| format!("it has not heard from {} for over a minute", origin.name)),
     })

@@ -19,7 +19,7 @@ fn ids(problems: &[Problem]) -> Vec<&'static str> {
     problems.iter().map(|problem| problem.rule.id).collect()
 }
 
-/// The problems of a pull consumer whose worker left a minute ago, after `change`.
+/// The problems of a pull consumer whose worker left a minute ago, with `change` applied to it.
 fn abandoned(change: impl FnOnce(&mut ConsumerInfo, &mut Explanation)) -> Vec<&'static str> {
     let mut info = ConsumerInfo {
         created: ago(60),

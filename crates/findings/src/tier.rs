@@ -5,7 +5,7 @@ use natterjack_jsapi::extensions::tier::{FAILING, FENCED, TierStatus};
 
 use crate::{Problem, collect, plural, rules};
 
-/// Time for a round of saving, on top of twice the `upload_interval`.
+/// Time allowed for one round of saving. A stream is overdue after twice its `upload_interval`, plus this.
 const ROUND: Nanos = Nanos::from_secs(15);
 
 fn failing(status: &TierStatus) -> Option<String> {

@@ -13,17 +13,17 @@ pub const NONE: Stores = [None; 3];
 /// How a message reaches a stream of the account that captures its subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capturing {
-    /// Like any subscriber, if there is such a stream.
+    /// The stream, if there is one, gets the message like any subscriber, and sends no PubAck.
     Unconfirmed,
-    /// Its answer is one of the [`Stores`].
+    /// The stream is asked for a PubAck, which the caller awaits as one of the [`Stores`].
     Send,
-    /// The message is queued for sessions only after the stream has it.
+    /// The stream's PubAck is awaited before the message is queued for sessions.
     Wait,
-    /// The same for a message that may have been routed before.
+    /// Like `Wait`, but other subscribers do not get the message, since it may have been routed before.
     Repeat,
 }
 
-/// Sends a request to a stream, which is created again if it was deleted.
+/// Sends a request to a stream, after recreating the stream if it was deleted.
 pub(crate) async fn send(backend: &mut impl Backend, request: &Request<'_>) -> Result<u64, Failure> {
     if let Some(id) = backend.send(request) {
         return Ok(id);
@@ -113,8 +113,8 @@ pub async fn enqueue(backend: &mut impl Backend, message: &Message<'_>) -> Resul
     .map(Some)
 }
 
-/// The order matters to a subscription that begins meanwhile. If it misses the routed message, it finds the retained
-/// one. If it sees the routed message, its consumer gets the queued one.
+/// Retains, routes and queues `message`, in that order, which matters to a concurrent SUBSCRIBE. If the new subscription
+/// misses the routed message, it finds the retained copy. If it sees the routed message, its consumer gets the queued copy.
 pub(crate) async fn publish(
     backend: &mut impl Backend,
     message: &Message<'_>,

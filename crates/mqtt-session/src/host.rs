@@ -26,7 +26,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// In the order of their creation.
+    /// All streams, in the order in which they are created.
     pub const ALL: [Self; 5] = [
         Self::Sessions,
         Self::Messages,
@@ -61,7 +61,7 @@ pub struct StoredMessage {
 #[derive(Debug, Clone)]
 pub struct Delivery {
     pub message: StoredMessage,
-    /// The subject that acknowledges it.
+    /// The subject to publish its ack to.
     pub ack: Box<[u8]>,
     pub is_redelivery: bool,
     pub consumer_sequence: u64,
@@ -76,18 +76,18 @@ pub enum Request<'a> {
         headers: &'a [u8],
         payload: &'a [u8],
     },
-    /// Reads the last message of a subject. Like the next two, it is answered with [`Reply::Messages`].
+    /// Reads the last message of a subject. Answered with [`Reply::Messages`].
     Last {
         stream: Stream,
         subject: &'a str,
     },
-    /// Reads the first matching message at or after `from`.
+    /// Reads the first matching message at or after `from`. Answered with [`Reply::Messages`].
     Next {
         stream: Stream,
         filter: &'a str,
         from: u64,
     },
-    /// The same for many messages, by a direct get.
+    /// Reads a batch of matching messages from `from` on, with a direct get. Answered with [`Reply::Messages`].
     Batch {
         stream: Stream,
         filter: &'a str,
@@ -103,9 +103,9 @@ pub enum Request<'a> {
         filter: &'a str,
         last: u64,
     },
-    /// Answered with [`Reply::Sequence`].
+    /// Reads the last sequence of a stream. Answered with [`Reply::Sequence`].
     LastSequence(Stream),
-    /// Creates or updates a consumer. Like the next two, it is answered with [`Reply::Consumers`].
+    /// Creates or updates a consumer. Answered with [`Reply::Consumers`], as are `ConsumerInfo` and `ListConsumers`.
     PutConsumer {
         stream: Stream,
         config: &'a ConsumerConfig,
@@ -123,14 +123,14 @@ pub enum Request<'a> {
         stream: Stream,
         name: &'a str,
     },
-    /// An ack that is answered once it is durable.
+    /// Publishes an ack to this subject. Answered once the ack is durable.
     Ack(&'a [u8]),
-    /// Asks `server` to close its connection of a client, and to answer once the session is free.
+    /// Asks `server` to disconnect a client. Answered once that connection has released the session.
     Evict {
         server: &'a str,
         client_id: &'a str,
     },
-    /// Asks `server` which of these hashes of client ids are connected to it. Answered with [`Reply::Connected`].
+    /// Asks `server` which of these clients, by the hash of their id, are connected to it. Answered with [`Reply::Connected`].
     Connected {
         server: &'a str,
         hashes: &'a [&'a str],
@@ -187,7 +187,7 @@ impl Reply {
     }
 }
 
-/// The number of messages that a consumer has yet to have acknowledged.
+/// The number of a consumer's messages that are undelivered or unacknowledged.
 pub(crate) const fn backlog(info: &ConsumerInfo) -> u64 {
     info.num_pending.saturating_add_signed(info.num_ack_pending)
 }
@@ -197,7 +197,7 @@ pub enum FailureKind {
     /// No answer, or a temporary error. The request may have taken effect.
     Unavailable,
     NoStream,
-    /// No such consumer, or no such message to delete.
+    /// The consumer, or the message to delete, does not exist.
     NotFound,
     /// A conditional write or a consumer update has lost to another writer.
     Conflict,
@@ -243,11 +243,12 @@ pub enum Event {
     Response(u64, Response),
     /// A message for the listener with this tag.
     Delivery(u32, Box<Delivery>),
-    /// A pull has ended. `unused` is the rest of its batch if it has expired, and `None` after an error.
+    /// A pull has ended. If it expired, `unused` is the undelivered rest of its batch; after an error it is `None`.
     PullEnded { tag: u32, unused: Option<usize> },
-    /// A record of the session is being stored with this epoch, which is 0 from an earlier version.
+    /// Some connection is storing the session's record with this epoch. The epoch is 0 from a writer without epochs,
+    /// such as nats-server behind a leaf node connection.
     Claimed(u64),
-    /// The session's record or consumers may be gone.
+    /// The session's record or consumers may be gone, and must be written again.
     Verify,
     /// The named consumer, which may belong to this session, was deleted.
     ConsumerDeleted(String),
@@ -258,16 +259,16 @@ pub enum Event {
 pub enum Counter {
     WillsPublished,
     SessionsExpired,
-    /// Dropped by `max_queued_messages`.
+    /// Messages dropped because of `max_queued_messages`.
     DroppedFromQueue,
-    /// Not sent because they exceed the client's Maximum Packet Size.
+    /// Messages not sent because they exceed the client's Maximum Packet Size.
     DroppedTooLarge,
 }
 
 /// How a message is routed to subscribers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Routing<'a> {
-    /// Whether the sender's permissions do not cover the subject, so that it must reach no API.
+    /// Whether the message must not reach an API, because the sender has no publish permission for the subject.
     pub is_restricted: bool,
     pub reply: Option<&'a [u8]>,
 }
@@ -276,7 +277,7 @@ pub struct Routing<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Capture {
     pub stream: Arc<str>,
-    /// `None` without a leader. Changes with the leader, and with the connection to it.
+    /// Identifies the stream's leader, if it has one. Changes when the leader does, or the link to it is reopened.
     pub leader: Option<u64>,
 }
 
@@ -294,7 +295,7 @@ pub trait Backend {
     fn warn(&self, text: Arguments<'_>);
     fn count(&self, counter: Counter);
 
-    /// Sends a request, whose response arrives as an event. Returns its id, or `None` if nobody listens.
+    /// Sends a request, whose response arrives as an event. Returns its id, or `None` if there is no responder.
     fn send(&mut self, request: &Request<'_>) -> Option<u64>;
     /// Sends a request and waits for its response, while other events are queued. Repeats it while JetStream is
     /// unavailable, up to the API timeout.
@@ -316,10 +317,10 @@ pub trait Backend {
     fn route(&mut self, message: &Message<'_>, routing: Routing<'_>);
     /// The stream that captures `subject`, even if it is offline.
     fn capture(&mut self, subject: &[u8]) -> Option<Capture>;
-    /// Routes a message that a stream captures. Returns the id of the event with that stream's answer.
+    /// Routes a message that a stream captures. Returns the id under which the stream's PubAck arrives as an event.
     fn send_to_stream(&mut self, message: &Message<'_>, routing: Routing<'_>) -> u64;
-    /// The same, but waits for a leader and its answer up to the API timeout. The next leader gets the message again, so
-    /// it needs an id. Other subscribers get it once, and not at all if it `is_repeat`.
+    /// Like [`Self::send_to_stream`], but waits up to the API timeout for a leader and its PubAck. After a leader change
+    /// the message is sent again, so it needs an id. Other subscribers get it once, or not at all if `is_repeat`.
     async fn call_stream(&mut self, message: &Message<'_>, routing: Routing<'_>, is_repeat: bool)
     -> Response;
     /// Schedules the removal of the deletion marker on `subject` from the retained messages.
@@ -330,10 +331,10 @@ pub trait Backend {
     }
 }
 
-/// The answer to a client that wants to publish.
+/// The result of mapping a published subject, and checking the client's permission for it.
 #[derive(Debug)]
 pub enum Grant<'a> {
-    /// On `subject`, which is the result of the account's mappings.
+    /// The client may publish on `subject`, which is the result of the account's mappings.
     Allowed {
         subject: Cow<'a, [u8]>,
         is_restricted: bool,
@@ -352,16 +353,17 @@ pub enum Access {
     Denied,
 }
 
-/// A subscription to routed messages.
+/// A core NATS subscription, which gets messages from the router instead of from a consumer.
 #[derive(Debug, Clone, Copy)]
 pub struct Live<'a> {
-    /// Identifies it within the connection.
+    /// Identifies the subscription within the connection.
     pub sid: &'a str,
     pub subject: &'a str,
     /// The name of its shared group.
     pub group: Option<&'a str>,
     pub options: SubscriptionOptions,
-    /// If not 0, the topics on which it sees a newly retained message are recorded under this number.
+    /// Unless 0, the id of a watch. While retained messages are being read, the watch records the topics on which a
+    /// newer retained message was routed to the subscription, so that the older one is skipped.
     pub watch: u32,
 }
 
@@ -386,14 +388,14 @@ pub trait Client: Backend {
     /// Checks only the permission, for a subject that is already mapped.
     fn may_publish(&self, subject: &[u8]) -> bool;
     fn access(&self, filter: &[u8]) -> Access;
-    /// Whether the user may only ask for answers where it can receive them.
+    /// Whether the user has a private inbox, and so may only name Response Topics that it may subscribe to.
     fn has_private_inbox(&self) -> bool;
     /// Whether the client may use the consumers that a subscription with `qos` needs.
     fn may_consume(&self, qos: QoS) -> bool;
     fn may_receive(&self, subject: &[u8]) -> bool;
 
     fn reply(&mut self, packet: &Control);
-    /// Sends a PUBLISH. A retained message passes the `watch` of its subscription, and any other 0.
+    /// Sends a PUBLISH. `watch` is the subscription's [`Live::watch`] for a retained message, and otherwise 0.
     fn deliver(&mut self, message: &Outgoing<'_>, payload: &[u8], watch: u32) -> Sent;
     /// Whether the connection has a backlog, so that further messages should wait.
     fn is_slow(&self) -> bool;
@@ -403,9 +405,10 @@ pub trait Client: Backend {
     fn unsubscribe(&mut self, sid: &str);
     /// Starts or stops holding back routed messages, so that retained ones go first.
     fn hold_live(&mut self, is_held: bool);
-    /// Ends the watches up to the number `last`.
+    /// Ends the watches with ids up to `last`; see [`Live::watch`].
     fn end_watches(&mut self, last: u32);
-    /// Returns a reply subject whose messages go to this client on `subject`, with the other two values.
+    /// Returns a NATS reply subject for a request. Its responses are delivered to this client on `subject`, with the
+    /// Correlation Data `correlation` and with `subscription_ids`.
     fn expect_answer(
         &mut self,
         subject: Vec<u8>,
@@ -413,9 +416,9 @@ pub trait Client: Backend {
         subscription_ids: Vec<u32>,
     ) -> Vec<u8>;
 
-    /// Asks the consumer of a group for `batch` messages within `expires_ms`. Returns how many it has asked
-    /// for, which is 0 if nobody listens.
+    /// Pulls up to `batch` messages from the consumer of a group, for at most `expires_ms`. Returns the batch size that
+    /// was requested, or 0 if there is no responder.
     fn pull(&mut self, consumer: &str, inbox: &str, batch: usize, expires_ms: u64) -> usize;
-    /// Tells the consumer of a group to hand the messages of `inbox` to other members.
+    /// Makes the consumer of a group redeliver the unacknowledged messages of `inbox` to other members.
     fn leave_group(&mut self, consumer: &str, inbox: &str);
 }

@@ -14,7 +14,7 @@ pub(crate) type Key = Arc<str>;
 
 /// Prefix of the names of the consumers and queue groups of shared subscriptions.
 pub(crate) const GROUP_PREFIX: &str = "share_";
-/// Follows the subject `a` where it belongs to a subscription to `a.>`, as in nats-server's records.
+/// Suffix that names the part `a` of a subscription to `a.>`, as in nats-server's records.
 const PARENT_SUFFIX: &str = " fwc";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum State {
     /// Not resumed yet, or no longer permitted. Its messages are kept.
     #[default]
     Dormant,
-    /// It belongs to another user, and this one may not use it.
+    /// Another user has subscribed, and the connected user lacks the permission for it.
     Protected,
     Active,
 }
@@ -30,15 +30,15 @@ pub(crate) enum State {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Subscription {
     pub(crate) options: SubscriptionOptions,
-    /// The first queued message of each of its [`parts`]. The session's consumer also delivers earlier ones, if it is
-    /// behind and other sessions have kept them.
+    /// For each of the [`parts`], the stream sequence at which the subscription begins. Earlier messages are skipped; the
+    /// session's consumer delivers them if it is behind and the stream has kept them for other sessions.
     pub(crate) starts: [u64; 2],
     /// Whether the client has yet to acknowledge all retained messages, so that the next connection must resend them.
     pub(crate) is_retained_due: bool,
     /// Whether the client has changed it to QoS 0, which takes effect when the queue is empty. Not stored.
     pub(crate) is_downgraded: bool,
     pub(crate) state: State,
-    /// Identifies the latest reading of its retained messages.
+    /// Identifies the latest load of its retained messages; see [`Live::watch`](crate::host::Live::watch).
     pub(crate) watch: u32,
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn shortened(name: &str) -> String {
     name[..name.floor_char_boundary(256)].to_owned()
 }
 
-/// The subjects that `key` covers: its own, and `a` for `a.>`.
+/// The parts of the subscription `key`: its subject, and for `a.>` also `a`, because the filter `a/#` matches the topic `a`.
 pub(crate) fn parts(key: &str) -> impl Iterator<Item = &str> {
     let subject = split(key).0;
     std::iter::once(subject).chain(subject.strip_suffix(".>"))
@@ -117,7 +117,7 @@ pub(crate) fn named_parts(key: &str) -> impl Iterator<Item = (&str, String)> {
     })
 }
 
-/// The subject of the part of an unshared subscription with this name.
+/// The subject of the part `name` of an unshared subscription; the inverse of [`named_parts`].
 pub(crate) fn subject_of_part(name: &str) -> &str {
     name.strip_suffix(PARENT_SUFFIX).unwrap_or(name)
 }
@@ -126,14 +126,14 @@ pub(crate) fn subject_of_part(name: &str) -> &str {
 pub(crate) struct Subscriptions(pub(crate) BTreeMap<Key, Subscription>);
 
 impl Subscriptions {
-    /// The keys of the subscriptions with QoS 1 or 2 that are `shared`, or that are not.
+    /// The keys of the subscriptions with QoS 1 or 2: the shared ones if `shared`, and otherwise the unshared ones.
     pub(crate) fn queued(&self, shared: bool) -> impl Iterator<Item = &Key> {
         let all = self.0.iter();
         all.filter(move |(key, own)| own.is_queued() && is_shared(key) == shared)
             .map(|(key, _)| key)
     }
 
-    /// The filters of the session's consumer. JetStream refuses one that another covers.
+    /// The filters of the session's consumer. Those that another one covers are left out, since JetStream refuses them.
     pub(crate) fn cover(&self) -> Vec<&str> {
         let mut subjects: Vec<&str> = self.queued(false).flat_map(|key| parts(key)).collect();
         subjects.sort_unstable();

@@ -1,6 +1,6 @@
 //! The sweeper looks after the sessions that have no connection: it publishes their wills, ends them when they expire,
-//! bounds their queues, and deletes the groups that have no member left. An account has one, beside the leader of its
-//! session stream. It keeps nothing but an index of the records, so a new leader starts by reading them.
+//! bounds their queues, and deletes the groups that have no member left. Each account has one sweeper, on the leader of
+//! its session stream. Its only state is an index of the records, which a new leader builds by reading them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,13 @@ use crate::host::{Backend, Counter, Event, Failure, Reply, Request, StoredMessag
 use crate::record::{Record, Role, Slot, end_ms, hash, ignore_missing};
 use crate::subscriptions::{GROUP_PREFIX, group_name, shared_filter, shortened};
 
-/// Interval between the questions to a server about its connections, and between the checks of queues.
+/// Interval at which servers are polled for their connections, and queues are checked.
 pub const CHECK_INTERVAL_MS: u64 = 5_000;
 /// A server that has not answered for this long counts as dead.
 pub const SILENCE_MS: u64 = 30_000;
-/// Time that a connection's own server has for the will and the cleanup, once it has recorded the disconnect.
+/// How long after a recorded disconnect the sweeper leaves the will and the cleanup to the connection's own server.
 const CLEANUP_GRACE_MS: u64 = 10_000;
-/// Most sessions in one question to a server.
+/// Most sessions in one [`Request::Connected`].
 const QUESTION_MAX: usize = 5_000;
 
 /// What the sweeper remembers of a record.
@@ -30,7 +30,7 @@ struct Entry {
     id_hash: Box<str>,
     /// The client id, shortened.
     name: String,
-    /// Its consumer of queued messages.
+    /// The name of the session's consumer of queued messages, or empty.
     consumer: String,
     subscriptions: usize,
     epoch: u64,
@@ -38,7 +38,7 @@ struct Entry {
     left_ms: Option<u64>,
     will_delay_s: Option<u32>,
     groups: Vec<String>,
-    /// The record says that the client is connected, but its server does not.
+    /// Whether the record shows the client as connected, although its server denies that or counts as dead.
     is_lost: bool,
 }
 
@@ -59,10 +59,10 @@ pub struct Listed {
     /// The client id, or the filter of the group.
     pub name: String,
     pub consumer: String,
-    /// A session counts as its own member.
+    /// The number of a group's members; 1 for a session.
     pub members: usize,
     pub connected: usize,
-    /// Unknown for a session that ends with its connection, which does not store them.
+    /// The number of subscriptions. Unknown for a session that ends with its connection, which does not store them.
     pub subscriptions: Option<usize>,
     pub left_ms: Option<u64>,
     pub ends_ms: Option<u64>,
@@ -91,7 +91,7 @@ pub enum Job {
 
 #[derive(Debug, Default)]
 pub struct Sweeper {
-    /// By the hash in the record's subject.
+    /// The index of the records, by the hash in their subjects.
     entries: BTreeMap<String, Entry>,
     last_sequence: u64,
     /// The groups that may exist: their filters by the names of their consumers.
@@ -152,14 +152,15 @@ impl Sweeper {
         self.entries.insert(key, entry);
     }
 
-    /// Asks the servers whether they still have the connections that the records name. `has_foreign_servers` is whether
-    /// a server that cannot answer, such as nats-server behind a leaf node connection, may be using the streams.
+    /// Asks the servers whether they still have the connections that the records name. `has_foreign_servers` means that
+    /// a server without this request, such as nats-server behind a leaf node connection, may be using the streams.
     pub async fn check_servers(&mut self, backend: &mut impl Backend, has_foreign_servers: bool) {
         let settings = backend.settings();
         let has_limits = settings.max_session_expiry_s.is_some() || settings.max_queued_messages.is_some();
         let mut by_server: BTreeMap<Box<str>, Vec<&mut Entry>> = BTreeMap::new();
         for entry in self.entries.values_mut() {
-            // The records of earlier versions stay as they are, unless there is something to do for them.
+            // A record without an epoch, from nats-server or an earlier release, is checked only if the session is clean
+            // or limits apply to it.
             let matters = entry.epoch > 0 || (!has_foreign_servers && (entry.expiry_s == 0 || has_limits));
             if entry.left_ms.is_none() && matters {
                 by_server.entry(entry.origin.clone()).or_default().push(entry);
@@ -237,8 +238,8 @@ impl Sweeper {
         Ok(jobs)
     }
 
-    /// Deletes the consumers of the groups that no record names. A joining member stores its record, and waits for one
-    /// run of [`Self::refresh`] and this before it creates the consumer.
+    /// Deletes the consumers of the groups that no record names. To avoid a race, a joining member stores its record,
+    /// and waits for a run of [`Self::refresh`] and this function before it creates the consumer.
     pub async fn prune_groups(&mut self, backend: &mut impl Backend) -> Result<(), Failure> {
         if !self.has_listed_groups {
             for_each_consumer(backend, |info| {
@@ -386,7 +387,7 @@ async fn settle(backend: &mut impl Backend, mut slot: Slot, sequence: u64) -> Re
     }
     let has_ended = record.has_ended(backend);
     let has_expired = has_ended && std::mem::take(&mut record.expiry_s) > 0;
-    // A session that is stored as ended cannot be resumed while its consumers are deleted.
+    // Store the session as ended first, so that no client resumes it while its consumers are being deleted.
     slot.store(backend, &record.to_json()).await?;
     if has_expired {
         backend.count(Counter::SessionsExpired);
@@ -397,7 +398,7 @@ async fn settle(backend: &mut impl Backend, mut slot: Slot, sequence: u64) -> Re
     Ok(())
 }
 
-/// Takes the place of the absent client, and acknowledges its oldest messages.
+/// Attaches to the consumer of an offline client, and drops its `excess` oldest messages by acknowledging them.
 async fn trim(
     backend: &mut impl Backend,
     mut config: ConsumerConfig,

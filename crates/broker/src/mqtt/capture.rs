@@ -1,7 +1,7 @@
 //! Finds the account's stream that captures a topic, and asks it for a PubAck without involving other subscribers.
 //!
 //! The message is routed once, with an [`AckReply`] as its reply subject. Streams answer that like any other, also on
-//! servers of earlier versions. The router hides it from all other subscribers.
+//! nats-server. The router hides it from all other subscribers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -88,7 +88,7 @@ impl Service for Acks {
                 .0
                 .respond(ack.requester, ack.request, OwnedMessage::new(message));
         }
-        // A server of an earlier version shows the reply subject to all its subscribers, which answer requests there.
+        // nats-server does not hide the reply subject from its other subscribers, so their responses to a request arrive here.
         ack.visible().is_some_and(|subject| {
             dispatcher.route_once(&Routed {
                 subject: subject.as_bytes(),

@@ -54,7 +54,7 @@ fn subject(stream: Stream, session_prefix: &str) -> String {
     }
 }
 
-/// Switches on what earlier versions and nats-server did not need: batched reads and message expiry.
+/// Enables batched reads and message expiry, which streams created by nats-server or an earlier release lack.
 fn add_features(stream: Stream, config: &mut StreamConfig) {
     config.allow_direct |= matches!(stream, Stream::Sessions | Stream::Retained);
     config.allow_msg_ttl |= matches!(stream, Stream::Messages | Stream::Retained);

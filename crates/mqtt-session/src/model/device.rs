@@ -65,7 +65,7 @@ struct Subscription {
     granted_ms: Option<u64>,
 }
 
-/// What a device forgets at a clean start.
+/// A device's session state, which a clean start discards.
 #[derive(Debug, Default)]
 struct State {
     is_established: bool,
@@ -74,10 +74,10 @@ struct State {
     last_id: u16,
     /// The numbers of its unfinished messages, by packet identifier.
     outbound: BTreeMap<u16, usize>,
-    /// Identifiers of received QoS 2 messages that are not released, and the socket if the message is a retained one.
+    /// The packet identifiers of received QoS 2 messages that await PUBREL. A retained message has the socket it came on.
     unreleased: BTreeMap<u16, Option<usize>>,
     received: BTreeSet<usize>,
-    /// The latest message from each publisher with each QoS, and whether it is published before its PUBREL.
+    /// The latest received message by publisher, QoS, and whether the server publishes it before its PUBREL.
     latest: BTreeMap<(usize, QoS, bool), usize>,
 }
 
@@ -183,13 +183,13 @@ impl Device {
         self.state
             .unreleased
             .retain(|_, retained_on| retained_on.is_none_or(|old| !world.sockets[old].was_cut_off));
-        // The first device keeps its session, and so the group.
+        // Device 0 keeps its session until the last phase, so that the group keeps a member.
         if world.phase == Phase::Farewell
             || (world.phase == Phase::Faults && self.number > 0 && world.random.one_in(8))
         {
             self.state = State::default();
         }
-        // Only MQTT 5 can start a lasting session afresh. Otherwise a session may be resumed under either version.
+        // Only MQTT 5 can begin a persistent session with a clean start. Either version can resume it.
         let is_clean = !self.state.is_established;
         if is_clean {
             self.state.first_socket = socket;
@@ -271,7 +271,7 @@ impl Device {
             acknowledged_ms: None,
             is_released: false,
         });
-        // Like many libraries, it counts from 1 in each session.
+        // Like many client libraries, a device numbers its packets from 1 in each session.
         self.state.last_id += 1;
         if qos > QoS::AtMostOnce {
             self.state
@@ -389,7 +389,7 @@ impl Device {
             self.worked.insert(number);
             return;
         }
-        // A connection that its publisher has given up may still publish a copy.
+        // A connection that the publisher has abandoned may still publish a copy after the acknowledgement.
         let acknowledged_ms = message
             .acknowledged_ms
             .filter(|_| world.routed.get(payload) <= Some(&1));
@@ -434,7 +434,7 @@ impl Device {
     }
 }
 
-/// Checks that the stream has every message that its publisher has forgotten, in order, and those with QoS 2 once.
+/// Checks that the stream has every captured message that got its PUBACK or PUBREC, in order, and those with QoS 2 once.
 pub(super) fn check_telemetry(world: &World) {
     let (stream, mut stored, mut latest) = (&world.jetstream.telemetry, BTreeSet::new(), BTreeMap::new());
     for payload in &stream.payloads {
@@ -473,7 +473,7 @@ pub(super) fn check_telemetry(world: &World) {
     );
 }
 
-/// Checks that every acknowledged message has reached those who had subscribed to it.
+/// Checks that every acknowledged message has reached the devices that had subscribed to it.
 pub(super) fn check_deliveries(world: &World, devices: &[Device]) {
     assert!(
         devices

@@ -41,10 +41,10 @@ pub(super) struct Telemetry {
     pub(super) term: u64,
     /// When the leader of this term takes over.
     pub(super) elected_ms: u64,
-    /// It refuses messages until then.
+    /// The stream refuses messages until this time.
     pub(super) full_until_ms: u64,
     pub(super) payloads: Vec<Vec<u8>>,
-    /// The payloads that it has refused at least once.
+    /// The payloads that the stream has refused at least once.
     pub(super) refused: BTreeSet<Vec<u8>>,
     ids: BTreeSet<Vec<u8>>,
 }
@@ -298,7 +298,7 @@ impl JetStream {
         Some(Ok(Reply::Done))
     }
 
-    /// Queues a pull for `batch` messages. With none, the member has left.
+    /// Queues a pull for `batch` messages. A batch of 0 means that the member has left.
     pub(super) fn pull(&mut self, name: &str, inbox: String, batch: usize, expires_ms: u64) {
         let Some(consumer) = self.consumers.get_mut(name) else {
             return;

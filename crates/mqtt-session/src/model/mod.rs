@@ -20,7 +20,7 @@ use server::{Host, Server};
 
 const SERVERS: usize = 3;
 const DEVICES: usize = 6;
-/// The time with faults, and the time that each later phase has.
+/// Duration of each [`Phase`].
 const PHASE_MS: u64 = 90_000;
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Random {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Faults,
-    /// Devices stay connected, and finish what they have begun.
+    /// No faults: devices stay connected, and complete their open exchanges.
     Calm,
     /// Devices end their sessions.
     Farewell,

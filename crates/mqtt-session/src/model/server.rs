@@ -1,4 +1,4 @@
-//! The servers: their links to JetStream, which keep the order but lose things, and their tasks.
+//! The servers and their tasks. Their links to JetStream keep the order, but lose responses and deliveries.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,7 +26,7 @@ use crate::{End, Session};
 
 #[derive(Default)]
 pub(super) struct Server {
-    /// Requests on their way, each with its task and id.
+    /// Requests in flight to JetStream, each with its task and id.
     uplink: VecDeque<(usize, u64, Operation)>,
     downlink: VecDeque<(usize, Event)>,
     inboxes: BTreeMap<usize, VecDeque<Event>>,
@@ -87,7 +87,7 @@ impl World {
                 let Some((task, tag, has_delivered)) = server.listeners.get_mut(&subject) else {
                     continue;
                 };
-                // A session cannot notice the loss of its first delivery, which then comes late.
+                // The first delivery is never lost: a session could not detect that gap, and would get the message out of order.
                 if !(std::mem::replace(has_delivered, true) && is_faulty && self.random.one_in(200)) {
                     server
                         .downlink
@@ -200,7 +200,7 @@ impl Host {
         }
     }
 
-    /// Answers a request to a server, except for an eviction that reaches it.
+    /// Answers a request to another server. Returns `None` for other requests, and for an eviction that arrives.
     fn call_server(&self, request: &Request<'_>) -> Option<Response> {
         let (Request::Evict { server, .. } | Request::Connected { server, .. }) = request else {
             return None;
@@ -375,7 +375,7 @@ impl Backend for Host {
     }
 }
 
-/// Routed messages and permissions are the broker's business, and not part of the model.
+/// Routed messages and permissions belong to the broker, and are not modelled.
 impl Client for Host {
     fn owner(&self) -> Option<Owner> {
         None
@@ -490,7 +490,7 @@ pub(super) async fn serve(mut host: Host) {
     host.own(|server| server.holders.remove(&id_hash));
 }
 
-/// Advances the session only where the real task would, so that a missing deadline shows.
+/// Advances the session only when the real task would, so that a missing deadline fails the test.
 async fn run(host: &mut Host, session: &mut Session, decoder: &mut Decoder) -> Result<(), End> {
     session.resume(host).await?;
     let mut is_due = true;

@@ -1,5 +1,5 @@
-//! The JSON of a session record. It is nats-server's, with further fields that begin with `nj_`. Earlier versions and
-//! nats-server ignore those, and drop them when they write the record.
+//! The JSON of a session record: nats-server's format, with further fields that begin with `nj_`. nats-server and
+//! releases without MQTT 5 ignore those fields, and drop them when they write the record.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use super::{Consumer, NEVER, Owner, Record, Role, Will};
 use crate::host::Stream;
 use crate::subscriptions::{Subscription, is_shared, named_parts, split, subject_of_part};
 
-/// Most consumers of a session in earlier versions.
+/// Most consumers of a session in releases with a consumer for each filter.
 const LEGACY_CONSUMERS_MAX: usize = 63;
-/// Fields that mark an entry of `cons` as the consumer of the whole session, or as a placeholder. Earlier versions keep
-/// them.
+/// Fields that mark an entry of `cons` as the consumer of the whole session, or as a placeholder. They are inside the
+/// entry, where they survive a rewrite of the record by an earlier release.
 const SESSION_MARK: &str = "nj_session";
 const PLACEHOLDER_MARK: &str = "nj_unused";
 
-/// The fields of a record that tell who is taking the session.
+/// The fields of a record that identify the connection that writes it.
 #[derive(Debug, Deserialize)]
 pub struct Claim {
     #[serde(default)]
@@ -53,7 +53,7 @@ struct Json {
     /// QoS by subject.
     #[serde(skip_serializing_if = "is_default")]
     subs: BTreeMap<String, u8>,
-    /// Consumer configurations by the name of a subscription's part.
+    /// Consumer configurations, by the names of [`named_parts`].
     #[serde(skip_serializing_if = "is_default")]
     cons: BTreeMap<String, Value>,
     #[serde(skip_serializing_if = "is_default")]
@@ -64,7 +64,7 @@ struct Json {
     nj_epoch: u64,
     #[serde(skip_serializing_if = "is_default")]
     nj_created: u64,
-    /// Seconds. Without it, a session that is not clean never expires.
+    /// The Session Expiry Interval, in seconds. Without it, a session that is not clean never expires.
     #[serde(skip_serializing_if = "is_default")]
     nj_expiry: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
@@ -98,7 +98,7 @@ pub(super) mod base64 {
     }
 }
 
-/// Names from a record become parts of subjects.
+/// Whether `name` is a valid consumer name. Names from a record must be checked, since they become tokens of subjects.
 fn is_name(name: &str) -> bool {
     !name.is_empty() && check_name(name).is_ok() && Routable::literal(name).is_ok()
 }
@@ -160,7 +160,7 @@ impl Record {
             nj_stale: self.stale.clone(),
             ..Json::default()
         };
-        // Of a clean session's subscriptions, only the memberships of groups matter to others.
+        // A clean session is never resumed, so it stores only its group memberships, which the sweeper needs.
         let all = self.subscriptions.0.iter();
         for (key, own) in all.filter(|(key, own)| !is_clean || (is_shared(key) && own.is_queued())) {
             let options = own.options;
@@ -197,9 +197,9 @@ impl Record {
             .any(|consumer| matches!(&consumer.role, Role::Filter(own) if own == part))
     }
 
-    /// Presents the session's consumer to a version that expects one for each filter. That version attaches to those in
-    /// the record, and creates the missing ones. So the subscription with the highest QoS gets the real consumer, and
-    /// the others one that delivers nothing.
+    /// The entries of `cons` for the session's consumer `real`. A server that expects a consumer for each filter attaches
+    /// to those in the record, and creates the missing ones. So the subscription with the highest QoS is listed with
+    /// `real`, and the others with placeholders that deliver nothing.
     fn legacy_consumers(&self, real: &Consumer) -> BTreeMap<String, Value> {
         if self.expiry_s == 0 {
             return BTreeMap::from([(String::new(), real.to_json())]);

@@ -32,15 +32,15 @@ pub fn hash(name: &str) -> String {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     pub user: String,
-    /// The user's denied subscribe subjects. Another user with the same list loses the owner nothing by discarding such
-    /// messages.
+    /// The subjects that the user may not subscribe to. Another user with the same list may resume the session: it
+    /// discards only messages that the owner would discard too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub denied: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Will {
-    /// After the account's mappings.
+    /// The subject, after the account's mappings.
     pub(crate) subject: String,
     #[serde(with = "json::base64")]
     pub(crate) payload: Vec<u8>,
@@ -53,14 +53,14 @@ pub(crate) struct Will {
     pub(crate) delay_s: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<String>,
-    /// The header lines that name its sender, which it gets if its subject is listed in `sender_header` by then.
+    /// The header lines that name the sender. They are added if `sender_header` lists the subject when the will is published.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) sender: String,
 }
 
 impl Will {
-    /// Publishes the will, and waits until it is stored. Only a client's own connection passes `false` for
-    /// `is_restricted`: any user with access to the stream may have written a record.
+    /// Publishes the will, and waits until it is stored. A will from a stored record `is_restricted`, and reaches no API,
+    /// since any user with access to the session stream may have written the record.
     pub(crate) async fn publish(
         &self,
         backend: &mut impl Backend,
@@ -71,7 +71,7 @@ impl Will {
         if !natterjack_subject::routable::is_argument(subject) || subject.starts_with(record::OWN_PREFIX) {
             return Ok(());
         }
-        // The sweeper tries again, and must not hold up other sessions meanwhile.
+        // Fail instead of waiting for a leader: the sweeper retries, and must not hold up other sessions meanwhile.
         if is_restricted
             && self.qos > 0
             && let Some(capture) = backend
@@ -118,7 +118,7 @@ impl Will {
         } else {
             match backend.call_stream(&message, routing, false).await {
                 Err(failure) if failure.kind == FailureKind::Unavailable => return Err(failure),
-                // Sessions get a will that the stream has refused, since nobody can send it again.
+                // If the stream refuses the will, it is still queued for sessions, since no client is left to repeat it.
                 captured => stored = stored.and_then(|()| captured.map(drop)),
             }
         }
@@ -140,11 +140,11 @@ impl Will {
 /// What a consumer of a session delivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The messages of all its subscriptions.
+    /// The messages of all unshared subscriptions.
     Session,
-    /// Those of one part of a subscription, by name. Earlier versions and nats-server only know this form.
+    /// The messages of the named part of one subscription. nats-server and earlier releases have stored this form.
     Filter(String),
-    /// Its stored PUBRELs.
+    /// The markers of the PUBRELs that wait for their PUBCOMP.
     Releases,
 }
 
@@ -173,7 +173,7 @@ pub(crate) struct Record {
     pub(crate) id: String,
     /// The server of the last connection.
     pub(crate) origin: String,
-    /// Grows with each connection, and fences the earlier ones. 0 in the records of earlier versions.
+    /// Grows with each connection, and fences the earlier ones. 0 in records of nats-server and of earlier releases.
     pub(crate) epoch: u64,
     /// The epoch of the first connection.
     pub(crate) created: u64,
@@ -195,7 +195,7 @@ pub(crate) fn capped_expiry_s(expiry_s: u32, settings: &Mqtt) -> u32 {
         .map_or(expiry_s, |max| expiry_s.min(max))
 }
 
-/// When a session that was left at `left_ms` ends.
+/// When a session expires whose client disconnected at `left_ms`.
 pub(crate) fn end_ms(left_ms: u64, expiry_s: u32, settings: &Mqtt) -> u64 {
     match capped_expiry_s(expiry_s, settings) {
         NEVER => u64::MAX,
@@ -218,7 +218,8 @@ impl Record {
         self.will.as_deref().is_some_and(is_due)
     }
 
-    /// Takes the will and publishes it. Its id drops the copy of a server that has crashed after doing the same.
+    /// Takes the will out of the record, and publishes it. Its message id lets the streams drop it as a duplicate if
+    /// another server has published it, and crashed before storing the record.
     pub(crate) async fn publish_will(
         &mut self,
         backend: &mut impl Backend,
@@ -241,12 +242,12 @@ impl Record {
         }
     }
 
-    /// The next epoch. The clock keeps it growing across records that were deleted.
+    /// The next epoch. It is at least the wall clock time, so that it still grows after a record was deleted.
     pub(crate) fn next_epoch(&self, backend: &impl Backend) -> u64 {
         self.epoch.saturating_add(1).max(backend.wall_ms())
     }
 
-    /// The keys of the groups whose backlog the session keeps.
+    /// The keys of the groups that the session is a member of. A group's consumer exists as long as it has a member.
     pub(crate) fn groups(&self) -> impl Iterator<Item = &Key> {
         let has_ended = self.expiry_s == 0 && self.left_ms.is_some();
         self.subscriptions.queued(true).filter(move |_| !has_ended)
@@ -296,7 +297,7 @@ pub(crate) struct Slot {
 impl Slot {
     /// The slot of a clean session that must not replace another user's session with its client id.
     pub(crate) fn detached(id: &str) -> Self {
-        // A client id has no null character.
+        // No client id has a null character, so this is no other client's slot.
         Self::at(hash(&format!("{id}\0detached")))
     }
 
@@ -327,7 +328,8 @@ impl Slot {
     ) -> Result<Option<serde_json::Result<Record>>, Failure> {
         Ok(self.read(backend).await?.map(|message| {
             let mut record = Record::from_json(&message.payload)?;
-            // A record from a NATS client or a leaf node names its writer, who cannot speak for another user.
+            // A record from a NATS client or a leaf node has a sender header. That sender replaces the one in the will,
+            // so that the writer cannot impersonate another user.
             let writer = sender::lines_in(&message.headers);
             if let Some(will) = record.will.as_mut().filter(|_| !writer.is_empty()) {
                 will.sender = String::from_utf8_lossy(&writer).into_owned();
@@ -336,7 +338,7 @@ impl Slot {
         }))
     }
 
-    /// Fails with a conflict unless the stored record is still the one at `self.sequence`.
+    /// Stores a record. Fails with a conflict unless the stored one is still that at `self.sequence`.
     pub(crate) async fn store(&mut self, backend: &mut impl Backend, payload: &[u8]) -> Result<(), Failure> {
         let expected = self.sequence.to_string();
         let headers = &record::headers(&[("Nats-Expected-Last-Subject-Sequence", expected.as_bytes())]);
@@ -359,7 +361,7 @@ impl Slot {
         format!("{}{token}.", record::INCOMING_PREFIX)
     }
 
-    /// Reads the first message at or after `from` that waits for its PUBREL, with the stamp of its session.
+    /// Reads the first message at or after `from` that waits for its PUBREL. Also returns its [`SESSION_STAMP`], or 0.
     pub(crate) async fn next_incoming(
         &self,
         backend: &mut impl Backend,
@@ -378,8 +380,8 @@ impl Slot {
         }))
     }
 
-    /// Deletes the messages that wait for a PUBREL of `record`'s session or an earlier one. Those up to the sequence
-    /// `last` are known to be such. A later session may be using the slot.
+    /// Deletes the unreleased QoS 2 messages of `record`'s session and of earlier sessions, but not those of a later
+    /// session in the same slot. Messages up to the sequence `last` are deleted without checking their stamp.
     pub(crate) async fn purge_incoming(
         &self,
         backend: &mut impl Backend,
@@ -407,8 +409,8 @@ impl Slot {
             .map(drop)
     }
 
-    /// Deletes all that an ended session has stored, and its record last. `incoming` is the argument for
-    /// [`Self::purge_incoming`], unless there is nothing to purge.
+    /// Deletes the consumers and unreleased messages of an ended session, and then its record. `incoming` is `last` for
+    /// [`Self::purge_incoming`], or `None` if there is nothing to purge.
     pub(crate) async fn destroy(
         &self,
         backend: &mut impl Backend,

@@ -1,13 +1,13 @@
-//! Messages from the client on a topic that a stream of the account captures. They are acknowledged once that stream
-//! has them too.
+//! Messages from the client on a topic that a stream of the account captures. They are acknowledged only once that
+//! stream has stored them too.
 //!
 //! Only PUBREC can refuse a QoS 2 message, and the client forgets the message at PUBREC. So on such a topic it is
 //! published at once, instead of at PUBREL:
 //!
-//! 1. A ticket with a new message id is stored in `$MQTT_qos2in`, beside the subject of the packet identifier.
+//! 1. A ticket, which holds a new message id for the packet identifier, is stored in `$MQTT_qos2in`.
 //! 2. The message is routed and stored with that id. A repeated PUBLISH that finds only the ticket stores it again,
 //!    which the streams drop as a duplicate, and does not route it to other subscribers.
-//! 3. An entry without a message is stored under the packet identifier, and PUBREC is sent.
+//! 3. An empty entry is stored where the message would wait for its PUBREL, and PUBREC is sent.
 //! 4. PUBREL deletes the ticket, and then the entry. A ticket must not outlive its exchange, or the next message with
 //!    that packet identifier would be dropped.
 
@@ -24,21 +24,21 @@ use crate::record::{SESSION_STAMP, ignore_missing};
 
 /// Interval at which a message that waits for a leader of its stream checks for one.
 const LEADER_POLL_MS: u64 = 20;
-/// Precedes the packet identifier in the subject of a ticket. Earlier versions delete what they cannot parse.
+/// Precedes the packet identifier in the subject of a ticket, which distinguishes it from the entry.
 pub(super) const TICKET_MARK: &str = "t";
 
 #[derive(Debug, Clone)]
 pub(super) struct Ticket {
     pub(super) sequence: u64,
     pub(super) message_id: Vec<u8>,
-    /// The subject and headers of the entry, from step 2 until it is sent.
+    /// The subject and headers of the entry. Set in step 2, and taken when step 3 stores the entry.
     pub(super) entry: Option<(String, Vec<u8>)>,
 }
 
 impl Session {
-    /// Returns whether a stream captures the subject of `grant`, once a message can be sent to it. The stream must have
-    /// a leader, and the messages that went to an earlier one must be answered: one that was lost ends the connection
-    /// before a later one overtakes it.
+    /// Returns whether a stream captures the subject of `grant`. If so, first waits until the stream has a leader, and
+    /// the messages sent to an earlier leader are answered. That way a lost message closes the connection before a later
+    /// message can overtake it.
     pub(super) async fn await_stream(
         &mut self,
         client: &mut impl Client,
@@ -86,7 +86,7 @@ impl Session {
             },
         };
         self.incoming.set_ticket(id, Some(ticket.clone()));
-        // If the session was taken over meanwhile, its successor may have finished the packet in hand.
+        // Check for a takeover during the wait: the successor may have handled this packet already.
         self.handle_events(client)?;
         let message = Message {
             id: Some(&ticket.message_id),
@@ -128,7 +128,8 @@ impl Session {
         })
     }
 
-    /// Tells the client of `failure` if it can be told. Otherwise the ticket stays for the repeated PUBLISH.
+    /// Refuses the packet `id` if `failure` has a reason code and the client speaks MQTT 5. Otherwise closes the
+    /// connection, and keeps the ticket for the repeated PUBLISH.
     async fn refuse_failed(
         &mut self,
         client: &mut impl Client,

@@ -7,7 +7,7 @@ use super::{End, RETRY_MS, Session};
 use crate::host::{Client, Failure, FailureKind, Request};
 use crate::record::capped_expiry_s;
 
-/// How long the withdrawal of a will is tried while JetStream is unavailable.
+/// How long the removal of a will from the stored record is retried while JetStream is unavailable.
 const WITHDRAWAL_MS: u64 = 3_600_000;
 
 impl Session {
@@ -35,9 +35,9 @@ impl Session {
         }
     }
 
-    /// Cleans up after the connection has closed. One that `is_superseded` leaves its will to its successor.
+    /// Cleans up after the connection has closed. If it `is_superseded`, its successor publishes the will.
     pub async fn close(&mut self, client: &mut impl Client, mut is_superseded: bool) {
-        // Messages that were released but are still stored would be published again.
+        // Finish the released QoS 2 messages first: the next connection would publish those that are still stored again.
         let released = self
             .wait_until(client, u64::MAX, |session| !session.incoming.is_releasing())
             .await;
@@ -45,7 +45,8 @@ impl Session {
         self.discard_changes();
         self.leave_groups(client, |_| true);
         self.detach(client);
-        // The successor's write may yet fail, and then the record must not keep a will that DISCONNECT has withdrawn.
+        // A superseded connection without a will still tries to store its end. Its successor's write may fail, and the
+        // record would then keep a will that DISCONNECT has withdrawn.
         let ended = if is_superseded && self.record.will.is_some() {
             Err(Failure::new(FailureKind::Conflict, "superseded"))
         } else {
@@ -62,8 +63,8 @@ impl Session {
         }
     }
 
-    /// Deletes this connection's consumers that its successor does not use. One may have been created only after the
-    /// successor tried to delete it.
+    /// Deletes this connection's consumers that its successor does not use. The successor cannot have deleted those
+    /// whose creation was still in flight.
     async fn delete_orphans(&mut self, client: &mut impl Client) -> Result<(), Failure> {
         if self.record.consumers.is_empty() {
             return Ok(());
@@ -80,8 +81,8 @@ impl Session {
         self.record.delete_stale(client).await
     }
 
-    /// While the stored record has a will that DISCONNECT has withdrawn, the session stays held, or the sweeper would
-    /// publish that will as soon as JetStream is back.
+    /// Records the end of the connection. If DISCONNECT has withdrawn a will, retries while JetStream is unavailable.
+    /// The connection keeps the session meanwhile; otherwise the sweeper would publish the will once JetStream is back.
     async fn end_patiently(&mut self, client: &mut impl Client) -> Result<(), Failure> {
         let give_up_ms = client.now_ms() + WITHDRAWAL_MS;
         loop {

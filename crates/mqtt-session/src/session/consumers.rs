@@ -1,8 +1,8 @@
 //! Keeps the stored record and the consumers in line with the subscriptions.
 //!
 //! A session has one push consumer for all its QoS 1 and 2 subscriptions, which keeps the order across them. Each
-//! connection gives it a new deliver subject, upon which JetStream delivers the unacknowledged messages again, oldest
-//! first. The epoch in its metadata keeps an earlier connection from taking it back.
+//! connection sets a new deliver subject, which makes JetStream redeliver the unacknowledged messages, oldest first.
+//! The epoch in the consumer's metadata fences earlier connections: JetStream refuses their updates.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
@@ -19,16 +19,16 @@ use crate::subscriptions::{State, Subscription, named_parts, shortened, subject_
 
 /// Inactive threshold of consumers that a crash could leave behind.
 pub(super) const ABANDONED: Nanos = Nanos::from_secs(300);
-/// A record may be this large even where `max_payload` is smaller, bytes.
+/// Size in bytes that a record may have even if `max_payload` is smaller.
 const RECORD_BYTES_MIN: usize = 1024 * 1024;
-/// Most rounds of a sync in which consumers turn out to be missing or in use.
+/// Most rounds of one sync. Another round follows when a consumer turns out to be missing or in use.
 const ROUNDS_MAX: usize = 4;
 
 /// A connection's view of one consumer of its session.
 #[derive(Debug)]
 struct Attachment {
     name: String,
-    /// Numbers the consumer within the connection.
+    /// The source number, which identifies the consumer within the connection.
     source: u32,
     /// The deliver subject that is listened to, and its tag.
     listener: Option<(String, u32)>,
@@ -46,10 +46,11 @@ pub(super) struct Attachments {
     last_number: u32,
     /// Digest of the record as it is stored.
     saved: Option<u64>,
-    /// When a sync is due that no packet has asked for.
+    /// When the next background sync is due.
     pub(super) sync_at_ms: Option<u64>,
     pub(super) has_left_groups: bool,
-    /// Whether the stored record could be resumed, although the session now ends with its connection.
+    /// Whether DISCONNECT has replaced the expiry of a persistent session. If the new one is 0, the end must be stored
+    /// before the consumers are deleted, or the session could be resumed meanwhile.
     pub(super) must_record_end: bool,
 }
 
@@ -122,7 +123,7 @@ pub(super) fn set_filters<'a>(config: &mut ConsumerConfig, subjects: impl IntoIt
 }
 
 impl Session {
-    /// Stores the record for the first time on this connection.
+    /// Takes the session for this connection, by storing the record with the new epoch and new deliver subjects.
     pub(super) async fn claim(&mut self, client: &mut impl Client) -> Result<(), Failure> {
         self.consumers.all.clear();
         for consumer in &mut self.record.consumers {
@@ -143,7 +144,7 @@ impl Session {
         }
         self.consumers.saved = None;
         if let Err(failure) = self.slot.store(client, &json).await {
-            // The conflict may be with an own write whose answer was lost.
+            // The conflict may be with this connection's own earlier write, whose PubAck was lost.
             let mut slot = self.slot.clone();
             let stored = if failure.kind == FailureKind::Conflict {
                 slot.read(client).await?
@@ -189,7 +190,7 @@ impl Session {
         ))
     }
 
-    /// Checks that the record and the consumer's configuration can cross a leaf node connection.
+    /// Checks that the record and the consumer's configuration are small enough to cross a leaf node connection.
     pub(super) fn check_record_size(&self, client: &impl Client) -> Result<(), Failure> {
         const BYTES_PER_FILTER: usize = 32;
         let keys = self
@@ -211,7 +212,7 @@ impl Session {
         Ok(())
     }
 
-    /// A sync that no packet waits for. It is tried again while JetStream is unavailable.
+    /// Runs a background sync, and schedules a retry if JetStream is unavailable.
     pub(super) async fn resync(&mut self, client: &mut impl Client) -> Result<(), End> {
         self.mark_retained_due();
         let synced = async {
@@ -273,7 +274,7 @@ impl Session {
         self.has_no_local = subscriptions.0.values().any(|own| own.options.no_local);
         let mut wanted: Vec<Role> = if self.has_filter_consumers() {
             let parts = subscriptions.queued(false).flat_map(|key| named_parts(key));
-            // A session has both kinds if it has subscribed on an earlier version after its consumers were merged.
+            // A session has both kinds of consumer if nats-server or an earlier release added a subscription after the merge.
             let is_merged = self.has_consumer(&Role::Session);
             parts
                 .map(
@@ -371,7 +372,7 @@ impl Session {
         format!("{}{}", record::RELEASE_PREFIX, self.slot.hash)
     }
 
-    /// Returns `false` if the record has changed, and must be stored before another round.
+    /// Creates or updates the consumers. Returns `false` if that has changed the record, which needs another round.
     async fn put_consumers(&mut self, client: &mut impl Client) -> Result<bool, Failure> {
         let mut is_settled = true;
         for at in (0..self.record.consumers.len()).rev() {
@@ -428,7 +429,7 @@ impl Session {
                     "Consumer {:?} of the session is gone with its messages, creating a new one",
                     consumer.name
                 ));
-                // The stream may be a new one too.
+                // The stream may have been recreated too, which makes the start sequences meaningless.
                 let all = self.record.subscriptions.0.values_mut();
                 all.filter(|_| consumer.role == Role::Session)
                     .for_each(|own| own.starts = [0; 2]);
@@ -443,8 +444,8 @@ impl Session {
         }
     }
 
-    /// A JetStream that knows no epochs keeps the deliver subject of the consumer `at` while anybody subscribes to it.
-    /// Returns `conflict` if a later connection has the consumer.
+    /// Takes the current deliver subject of the consumer `at` into the record. A JetStream without epochs, such as
+    /// nats-server's, refuses to change one that has a subscriber. Returns `conflict` if a later connection owns the consumer.
     async fn adopt_deliver_subject(
         &mut self,
         client: &mut impl Client,
@@ -462,7 +463,7 @@ impl Session {
         Ok(())
     }
 
-    /// The role of the consumer that is numbered `source`.
+    /// The role of the consumer with the source number `source`.
     pub(super) fn role_of(&self, source: u32) -> Option<&Role> {
         let name = &self
             .consumers
@@ -495,7 +496,7 @@ impl Session {
             .find(|consumer| consumer.name == attachment.name);
         let Some(consumer) = consumer else { return };
         if has_gap {
-            // Deliveries were lost between servers. A new deliver subject gets them before any later message.
+            // Deliveries were lost between servers. A new deliver subject has them redelivered before any later message.
             if let Some((subject, _)) = attachment.listener.take() {
                 client.unlisten(&subject);
             }

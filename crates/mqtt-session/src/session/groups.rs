@@ -15,9 +15,9 @@ use super::{RETRY_MS, Session};
 use crate::host::{Client, Delivery, Failure, FailureKind, Request, Stream};
 use crate::subscriptions::{Key, State, group_name, parts, shared_filter, split};
 
-/// Most messages of a group that one member holds or has asked for.
+/// Most messages of a group that one member has unacknowledged or requested.
 const PREFETCH_MAX: usize = 256;
-/// Lifetime of a pull, and so the longest pause after one was lost.
+/// Expiry of a pull request, which bounds the pause after a lost one.
 const PULL_MS: u64 = 5_000;
 /// Most pulls and unacknowledged messages of a group.
 const GROUP_PENDING_MAX: i64 = 65_535;
@@ -30,11 +30,11 @@ pub(super) struct Member {
     inbox: String,
     /// Tag of the inbox, and source number of its messages.
     tag: u32,
-    /// Whether the consumer is known to exist, and if so whether it keeps the order.
+    /// Whether the consumer keeps the order per topic; `None` unless the consumer is known to exist.
     is_ordered: Option<bool>,
     /// The number of messages that outstanding pull requests have yet to deliver.
     requested: usize,
-    /// When the last pull has surely ended, or the pause after a failed one does.
+    /// When the last pull counts as lost, or the pause after a failed pull ends.
     until_ms: Option<u64>,
 }
 
@@ -117,7 +117,7 @@ impl Session {
         self.leave_groups(client, |key| wanted.binary_search(key).is_err());
         wanted.retain(|key| self.members.iter().all(|member| member.key != *key));
         if std::mem::take(&mut self.consumers.has_left_groups) || !wanted.is_empty() {
-            // After this the sweeper knows the record, and is not about to delete a group that it names.
+            // Once the sweeper answers, it has read the record, and will not delete the consumers of these groups.
             let _may_have_no_sweeper = client.call(&Request::PruneGroups).await;
         }
         for key in wanted {
@@ -126,7 +126,7 @@ impl Session {
                 self.consumers.next_number(),
             );
             client.listen(&inbox, tag);
-            // Tells the members with QoS 0 to leave queued messages to the consumer.
+            // This interest tells the members with QoS 0 to skip the messages that the consumer delivers.
             client.listen(&format!("{PULLERS_PREFIX}{}", group_name(&key)), NO_SOURCE);
             self.members.push(Member {
                 consumer: group_name(&key),

@@ -21,9 +21,9 @@ use crate::subscriptions::State;
 const PENDING_MAX: usize = 2_048;
 /// Size of the header block of an MQTT 3.1.1 message.
 const BARE_HEADER_BYTES: usize = 25;
-/// By how much the headers may make an MQTT 5 message exceed `max_payload`, which limits its packet.
+/// In MQTT 5, `max_payload` limits the packet. Properties grow as headers, so the NATS message may be this much larger.
 const HEADER_ALLOWANCE_BYTES: usize = 1_024;
-/// Most bytes of properties as headers. A stream takes 65,535 bytes of headers.
+/// Most bytes of properties as header lines. Leaves room for other headers within a stream's limit of 65,535.
 const PROPERTY_BYTES_MAX: usize = 60_000;
 
 /// What follows once a message's requests are answered.
@@ -35,9 +35,9 @@ pub(super) enum Then {
     Published,
     /// The QoS 2 message is stored until its PUBREL: send PUBREC.
     Received,
-    /// The other streams have the QoS 2 message: delete the one at this sequence.
+    /// The released QoS 2 message is in all streams: delete it from `$MQTT_qos2in`, where it has this sequence.
     Released(u64),
-    /// It is deleted: send PUBCOMP.
+    /// The QoS 2 message is deleted from `$MQTT_qos2in`: send PUBCOMP.
     Completed,
 }
 
@@ -117,7 +117,7 @@ pub(super) fn store_failed(failure: &Failure) -> End {
     End::failed("store message", &Failure::new(kind, &failure.text))
 }
 
-/// The reason code that refuses a message. The client then gives the message up, so only a lasting cause has one.
+/// The reason code that refuses a message. The client does not repeat a refused message, so only permanent failures have one.
 pub(super) const fn refusal_code(failure: &Failure) -> Option<u8> {
     match failure.kind {
         FailureKind::Full => Some(reason::QUOTA_EXCEEDED),
@@ -148,7 +148,8 @@ impl Incoming {
         self.pending.is_empty()
     }
 
-    /// Whether the stream has a leader, and no unanswered message has gone to another one. If so, records the leader.
+    /// Whether a message may be sent to the stream: it has a leader, and no unanswered message went to a different
+    /// leader. If so, records the leader.
     pub(super) fn admits(&mut self, capture: &Capture) -> bool {
         if self.is_idle() {
             self.captures.clear();
@@ -176,7 +177,7 @@ impl Incoming {
         self.pending.front().map(|pending| pending.deadline_ms)
     }
 
-    /// Whether a QoS 2 message is published, but `$MQTT_qos2in` does not say so yet.
+    /// Whether a QoS 2 message is published, but `$MQTT_qos2in` is not updated yet.
     pub(super) fn is_releasing(&self) -> bool {
         self.pending.iter().any(|pending| match pending.then {
             Then::Ack(..) => false,
@@ -185,7 +186,8 @@ impl Incoming {
         })
     }
 
-    /// The highest sequence that a QoS 2 message is known to have, if any may be stored.
+    /// The highest known sequence of the session's messages in `$MQTT_qos2in`: 0 if they are not loaded, and `None` if
+    /// there are none.
     pub(super) fn last_unreleased(&self) -> Option<u64> {
         match &self.unreleased {
             Some(unreleased) => unreleased.last_sequence(),
@@ -248,7 +250,7 @@ impl Incoming {
         if pending.requests != copies::NONE {
             return Ok(());
         }
-        // These steps do not wait for their turn, so that they share a disk write.
+        // These steps do not wait for earlier messages, so that several share a disk write.
         let (request, then) = match (pending.then, &pending.failure) {
             (Then::Released(sequence), None) => {
                 let stream = Stream::Incoming;
@@ -277,7 +279,7 @@ impl Incoming {
         self.complete(client)
     }
 
-    /// Acknowledges the messages at the front that are stored.
+    /// Acknowledges the stored messages at the front of the queue, and fails those that have timed out.
     pub(super) fn complete(&mut self, client: &mut impl Client) -> Result<(), End> {
         while let Some(mut done) = self
             .pending
@@ -292,7 +294,7 @@ impl Incoming {
                 Then::Released(_) | Then::Completed => (encode::PUBCOMP, reason::SUCCESS),
             };
             if let Some(failure) = &done.failure {
-                // A message with a ticket is already in the stream that captures it.
+                // A message with a ticket cannot be refused, since the stream that captures it has stored it.
                 let can_refuse =
                     self.version == Version::V5 && kind != encode::PUBCOMP && self.ticket(done.id).is_none();
                 let Some(refusal) = refusal_code(failure).filter(|_| can_refuse) else {
@@ -411,7 +413,7 @@ impl Session {
         subject.ok_or_else(|| End::Error(reason::PROTOCOL_ERROR, format!("unknown topic alias {alias}")))
     }
 
-    /// Checks that the client may have another message unacknowledged.
+    /// Checks that another unacknowledged message stays within the server's Receive Maximum.
     pub(super) fn check_receive_maximum(&self) -> Result<(), End> {
         let incoming = &self.incoming;
         let count = incoming.unacknowledged
@@ -428,7 +430,7 @@ impl Session {
         Ok(())
     }
 
-    /// Routes and stores `message` on the subject of `grant`, if there is one.
+    /// Routes and stores `message` on the subject of `grant`. Does nothing if the grant denies or drops it.
     pub(super) async fn publish(
         &self,
         client: &mut impl Client,
@@ -451,7 +453,7 @@ impl Session {
         let message = Message {
             subject,
             properties: named.as_deref().unwrap_or(message.properties),
-            // The permission to respond does not cover leaving a message behind.
+            // `allow_responses` does not permit a retained message.
             retain: message.retain && !is_restricted,
             publisher: self.has_no_local.then_some(self.id_hash.as_bytes()),
             ..*message

@@ -1,4 +1,4 @@
-//! Merges the consumers that an earlier version keeps for each filter.
+//! Merges the consumers of a session that nats-server or an earlier release has stored, with one consumer for each filter.
 
 use natterjack_jsapi::consumer::ConsumerConfig;
 
@@ -9,7 +9,7 @@ use crate::record::Role;
 use crate::subscriptions::named_parts;
 
 impl Session {
-    /// Replaces the consumers of an earlier version with one for the session. If that fails, they go on serving.
+    /// Replaces the consumers for single filters with one for the session. If that fails, they stay in use.
     pub(super) async fn convert_consumers(&mut self, client: &mut impl Client) {
         if self.has_filter_consumers()
             && !self.has_consumer(&Role::Session)
@@ -46,7 +46,8 @@ impl Session {
             };
             let Some(info) = info else { continue };
             if info.num_ack_pending > 0 {
-                // A new consumer would also repeat the later messages that are acknowledged. The next connection tries again.
+                // A consumer that starts at the oldest unacknowledged message would repeat the acknowledged ones after it.
+                // The next connection tries again.
                 return Ok(());
             }
             let next = info.delivered.stream_seq.saturating_add(1);
@@ -61,7 +62,7 @@ impl Session {
         }
         let mut merged = self.new_consumer(client, Role::Session);
         merged.start = starts.iter().map(|(_, start)| *start).fold(end, u64::min);
-        // No record names it yet.
+        // No stored record names the consumer yet, so it must expire by itself after a crash.
         let config = &ConsumerConfig {
             inactive_threshold: ABANDONED,
             ..self.config(client, &merged)

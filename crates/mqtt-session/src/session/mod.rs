@@ -40,7 +40,7 @@ impl End {
         Self::Error(reason, text.to_owned())
     }
 
-    /// The end after the step `action` has failed.
+    /// Converts the `failure` of the step `action`. A conflict means that the session was taken over.
     fn failed(action: &str, failure: &Failure) -> Self {
         let reason = match failure.kind {
             FailureKind::Conflict => return Self::Superseded,
@@ -67,7 +67,7 @@ pub struct Session {
     slot: Slot,
     id_hash: String,
     limits: Limits,
-    /// Whether a subscription has No Local, so that the client's messages must name it.
+    /// Whether a subscription has No Local, so that the client's messages must carry the hash of its id.
     has_no_local: bool,
     has_withdrawn_will: bool,
     consumers: consumers::Attachments,
@@ -111,7 +111,7 @@ impl Session {
         Ok(())
     }
 
-    /// Finishes the packets so far, handles events and deadlines, and sends what the client can take.
+    /// Applies pending subscription changes, handles events and deadlines, and sends as many messages as the client accepts.
     pub async fn advance(&mut self, client: &mut impl Client) -> Result<(), End> {
         if !self.changes.is_empty() {
             Box::pin(self.apply_changes(client)).await?;
@@ -127,7 +127,7 @@ impl Session {
         Ok(())
     }
 
-    /// When [`Self::advance`] is due without a packet or an event.
+    /// When [`Self::advance`] must be called at the latest, if no packet or event arrives.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
         let groups = self.members.iter().filter_map(groups::Member::deadline_ms).min();
@@ -141,7 +141,7 @@ impl Session {
         all.into_iter().flatten().min().unwrap_or(u64::MAX)
     }
 
-    /// Whether the next packet may be read. Otherwise too many of the client's messages are being stored.
+    /// Whether the next packet may be read. It may not while too many of the client's messages are being stored.
     #[must_use]
     pub fn can_read(&self) -> bool {
         !self.incoming.is_full()

@@ -1,8 +1,8 @@
 //! CONNECT: takes the session from its last connection, resumes or discards it, and stores it before CONNACK.
 //!
-//! The caller has closed any connection with this client id on its own server. One on another server is asked to close
-//! first, so that its last packets and its will come before anything of the new one. If that server does not answer,
-//! the will is published from the record, and the new epoch fences the old connection.
+//! The caller has already closed any connection with this client id on this server. If the old connection is on another
+//! server, that server is asked to close it, so that its last packets and its will precede the new connection's. If that
+//! server does not answer, the will is published from the record, and the new epoch fences the old connection.
 
 use natterjack_mqtt::v5::encode::{Control, Terms};
 use natterjack_mqtt::v5::{Version, reason};
@@ -12,7 +12,7 @@ use super::{End, Limits, Session};
 use crate::host::{Client, Failure, FailureKind, Grant, Request};
 use crate::record::{NEVER, Record, Slot, Will, capped_expiry_s, hash};
 
-/// How often a record is loaded and stored before the client is refused, if others keep writing it.
+/// Most attempts to load and store the record against concurrent writers, before the client is refused.
 const ATTEMPTS_MAX: usize = 5;
 
 fn refusal(action: &str, failure: &Failure) -> End {
@@ -24,7 +24,8 @@ fn refusal(action: &str, failure: &Failure) -> End {
     End::Error(reason, format!("{action} session record: {failure}"))
 }
 
-/// The will of `connect`. An MQTT 3.1.1 client cannot be told that it is forbidden, and goes without.
+/// The will of `connect`. If the client may not publish it, an MQTT 5 client is refused, and an MQTT 3.1.1 client is
+/// accepted without its will.
 fn will_of(
     client: &mut impl Client,
     connect: &Connect<'_>,
@@ -66,7 +67,7 @@ fn will_of(
     })))
 }
 
-/// Loads the record in `slot`. A clean start needs nothing of an unreadable one, and replaces it.
+/// Loads the record in `slot`. An unreadable record is an error, except at a clean start, which replaces it.
 async fn load(
     client: &mut impl Client,
     slot: &mut Slot,
@@ -90,7 +91,7 @@ async fn load(
     }
 }
 
-/// Loads the record once its last connection has ended, and picks the slot of the new one.
+/// Evicts the session's previous connection. Returns the slot for the new connection, and the record stored there.
 async fn take_over(client: &mut impl Client, connect: &Connect<'_>) -> Result<(Slot, Option<Record>), End> {
     let mut slot = Slot::at(hash(connect.id));
     let mut stored = load(client, &mut slot, connect).await?;
@@ -122,8 +123,8 @@ async fn take_over(client: &mut impl Client, connect: &Connect<'_>) -> Result<(S
 }
 
 impl Session {
-    /// Opens the session of `connect`, whose client id must not be empty, and sends CONNACK with `terms` and what the
-    /// session adds to them. The caller continues with [`Self::resume`].
+    /// Opens the session of `connect`, whose client id must not be empty. Adds the session's limits to `terms`, and sends
+    /// them in CONNACK. The caller continues with [`Self::resume`].
     pub async fn open(
         client: &mut impl Client,
         connect: &Connect<'_>,
@@ -136,7 +137,7 @@ impl Session {
             Version::V5 => connect.properties.session_expiry_s.unwrap_or(0),
         };
         let settings = client.settings();
-        // MQTT 3.1.1 promises no interval, so its sessions follow the cap as it changes.
+        // An MQTT 3.1.1 client is not told an interval, so its session is stored uncapped, and follows changes of the cap.
         let expiry_s = if version == Version::V5 {
             capped_expiry_s(requested_s, settings)
         } else {
@@ -196,7 +197,7 @@ impl Session {
         stored: Option<Record>,
     ) -> Result<bool, End> {
         let is_resumed = !connect.clean && stored.as_ref().is_some_and(|record| !record.has_ended(client));
-        // An earlier attempt of this CONNECT may have been stored without an answer.
+        // An earlier attempt for this CONNECT may have stored the record, although its PubAck was lost.
         let is_own = stored.as_ref().is_some_and(|record| {
             record.epoch > 0 && (record.epoch, &record.origin) == (self.record.epoch, &self.record.origin)
         });
@@ -234,7 +235,7 @@ impl Session {
         Ok(self.incoming.is_resumed)
     }
 
-    /// Restores the subscriptions and consumers of the session, and deletes what a discarded one has left.
+    /// Restores the subscriptions and consumers of the session, and deletes the leftovers of a discarded session.
     pub async fn resume(&mut self, client: &mut impl Client) -> Result<(), End> {
         self.convert_consumers(client).await;
         self.activate_subscriptions(client);

@@ -1,4 +1,4 @@
-//! Decides what becomes of each queued message, and sends it when the client has room.
+//! Matches each queued message against the subscriptions, and sends it when the client's window has room.
 
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_mqtt::message::{PUBLISHER, WAS_RETAINED};
@@ -16,15 +16,16 @@ use crate::subscriptions::{State, Subscription, named_parts};
 /// Most messages that stay unacknowledged for subscriptions whose permission was revoked. More would stall the others.
 pub(super) const KEPT_MAX: u16 = 1_024;
 
-/// What the subscriptions make of a message.
+/// The combined result of matching a message against the subscriptions.
 #[derive(Debug, Default)]
 struct Verdict {
     /// QoS 0 if no subscription takes it.
     qos: QoS,
     retain: bool,
     ids: Vec<u32>,
-    /// Whether a dormant subscription matches, and whether a protected one does.
+    /// Whether a dormant subscription matches.
     is_kept: bool,
+    /// Whether a protected subscription matches.
     is_protected: bool,
 }
 
@@ -54,7 +55,8 @@ pub(super) fn age_s(client: &impl Client, message: &StoredMessage) -> Option<u32
     (age_s < expiry_s.max(1)).then_some(age_s)
 }
 
-/// Whether `subject` can be a topic. Clients close the connection at one that cannot, and would get it again and again.
+/// Whether `subject` can be an MQTT string. A client disconnects at an invalid topic, and would get the message again at
+/// each reconnect.
 pub(super) fn is_text(subject: &[u8]) -> bool {
     str::from_utf8(subject).is_ok() && !subject.contains(&0)
 }
@@ -178,7 +180,7 @@ impl Session {
         true
     }
 
-    /// Whether the message at `origin` stays in the queue for a dormant subscription.
+    /// Leaves the message at `origin` in the queue for a dormant subscription. Returns `false` at the limit.
     fn keep(&mut self, client: &impl Client, origin: Origin) -> bool {
         let kept = &mut self.window.kept;
         if kept.len() < usize::from(KEPT_MAX) && kept.insert(origin) && kept.len() == usize::from(KEPT_MAX) {
@@ -189,7 +191,7 @@ impl Session {
         kept.contains(&origin)
     }
 
-    /// The subject of the session's markers, if it stores any.
+    /// The subject of the session's PUBREL markers, if it stores any.
     pub(super) fn marker_subject(&self) -> Option<String> {
         self.has_consumer(&Role::Releases).then(|| self.release_subject())
     }

@@ -32,11 +32,12 @@ const CACHE_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// 0 until it is stored.
+    /// The sequence in `$MQTT_qos2in`; 0 until the message is stored.
     sequence: u64,
     /// The headers and the payload, if the cache had room.
     cached: Option<(Vec<u8>, Vec<u8>)>,
-    /// The subject of a response that only `allow_responses` permits, since that permission is used up.
+    /// The subject, if only `allow_responses` permits it. The check at PUBLISH uses that permission up, so PUBREL
+    /// cannot repeat it.
     response_subject: Option<Box<[u8]>>,
     is_released: bool,
     /// Whether it was published on this connection, and so counts against the Receive Maximum.
@@ -62,7 +63,7 @@ impl Unreleased {
             .max()
     }
 
-    /// Adds the entry of a message that leaves nothing to publish at PUBREL.
+    /// Adds the entry of a message that is already published, so that its PUBREL publishes nothing.
     pub(super) fn insert_published(&mut self, id: u16) {
         let entry = Entry {
             is_counted: true,
@@ -127,7 +128,7 @@ impl Session {
                 .await
                 .map_err(|failure| End::failed("load QoS 2 messages", &failure));
             self.incoming.unreleased = Some(Box::new(loaded?));
-            // If the session was taken over meanwhile, its successor may have finished the packet in hand.
+            // Check for a takeover during the wait: the successor may have handled the current packet already.
             self.handle_events(client)?;
         }
         Ok(())
@@ -151,7 +152,7 @@ impl Session {
             let id = str::from_utf8(of_ticket.unwrap_or(token))
                 .ok()
                 .and_then(|id| id.parse().ok());
-            // A session that an earlier version has stored has no stamp to compare.
+            // `created` is 0 in a session of nats-server or an earlier release, whose messages have no stamp.
             let is_own = [0, stamp].contains(&self.record.created);
             match id.filter(|_| is_own) {
                 Some(id) if of_ticket.is_some() => {
@@ -174,7 +175,7 @@ impl Session {
                     &message.headers,
                     &message.payload,
                 ),
-                // It belongs to the session that has replaced this one.
+                // The message belongs to the session that has replaced this one.
                 None if stamp > self.record.epoch => {}
                 None => ignore_missing(client.call(&Request::DeleteMessage { stream, sequence }).await)?,
             }
@@ -358,7 +359,8 @@ impl Session {
             id: Some(msg_id.as_bytes()),
         };
         let (properties, sender) = (Properties::from_headers(&block), sender::lines_in(&block));
-        // A stream that captures the subject was created after PUBREC, or an earlier version has sent that.
+        // A stream captures the subject here only if it was created after PUBREC, or if nats-server or an earlier
+        // release stored the message.
         let is_captured =
             matches!(&grant, Grant::Allowed { subject, .. } if client.capture(subject).is_some());
         let how = Delivering {

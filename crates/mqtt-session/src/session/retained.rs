@@ -4,8 +4,8 @@
 //!
 //! - Routed and queued messages are held back until the retained ones are sent, or for a few seconds at most.
 //! - A retained message is skipped if the subscription has already seen the message that replaced it.
-//! - A server that did not have the subscription yet may have routed a newer one past it. So a second read, a moment
-//!   later, fetches what was stored since the first.
+//! - The subscription misses a newer message if the publisher's server does not know of it yet. So a second read, a
+//!   moment later, fetches what was stored since the first.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ const HOLD_MS: u64 = 5_000;
 /// Delay of the second read.
 const CATCH_UP_MS: u64 = 1_000;
 
-/// The reading of one part of a subscription.
+/// The progress of loading the retained messages for one part of a subscription.
 #[derive(Debug, Clone)]
 struct Load {
     key: Key,
@@ -46,9 +46,9 @@ struct Load {
 #[derive(Debug, Default)]
 pub(super) struct Retained {
     queued: VecDeque<Load>,
-    /// With the id and the deadline of their request.
+    /// Loads with a request in flight, each after the id and the deadline of that request.
     reading: Vec<(u64, u64, Load)>,
-    /// Loads that continue at a later time.
+    /// Loads that wait for a retry or for their second read, each after the time at which it continues.
     resting: VecDeque<(u64, Load)>,
     ready: VecDeque<(Load, StoredMessage)>,
     ready_bytes: usize,
@@ -201,7 +201,7 @@ impl Retained {
 }
 
 impl Session {
-    /// Queues the reading of the retained messages of the subscription `key`, in place of an earlier one.
+    /// Queues loading the retained messages of the subscription `key`, which cancels an earlier load for it.
     pub(super) fn load_retained(&mut self, key: &Key) {
         let (Some(own), retained) = (self.record.subscriptions.0.get_mut(key), &mut self.retained) else {
             return;
@@ -312,7 +312,8 @@ impl Session {
         else {
             return true;
         };
-        // Retained messages take their identifiers far from those of a young queue, and elsewhere on each connection.
+        // The epoch offsets the packet identifier, so that it rarely collides with the low ones of a new queue, or with
+        // one from an earlier connection.
         let origin = Origin {
             sequence: stored.sequence.wrapping_add(self.record.epoch),
             source: NO_SOURCE,
@@ -346,7 +347,7 @@ impl Session {
         let is_hidden = subject.contains(&0x7f)
             || !is_text(subject)
             || topic::is_reserved_for(load.key.as_bytes(), subject);
-        // A deletion that the subscription has missed reaches it as it would have, as an empty message.
+        // The first read skips deletions. The second sends one that the subscription has missed, as an empty message.
         if (stored.payload.is_empty() && !load.is_catching_up) || is_hidden || !client.may_receive(subject) {
             return true;
         }
@@ -376,7 +377,8 @@ impl Session {
         let mut flight = Flight::new(origin, Stage::Sent(qos), Box::default(), client.now_ms());
         flight.retained_for = Some(key.clone());
         self.window.insert(client, id, flight);
-        // No consumer sends the message again, so only a marker frees the identifier at the client after a disconnect.
+        // No consumer redelivers a retained message. After a disconnect, only the PUBREL for a marker frees its packet
+        // identifier at the client, so the marker is stored at once.
         if let Some(subject) = self.marker_subject().filter(|_| qos == QoS::ExactlyOnce) {
             let _times_out_at_pubrec = self.window.store_marker(client, id, &subject);
         }

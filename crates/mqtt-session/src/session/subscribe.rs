@@ -23,7 +23,7 @@ struct Added {
     key: Key,
     previous: Option<Subscription>,
     wants_retained: bool,
-    /// The positions of its answer in [`Changes::answers`], and of its code in that.
+    /// The index of its SUBACK in [`Changes::answers`]. `position` is the index of its reason code in that SUBACK.
     answer: usize,
     position: usize,
 }
@@ -73,12 +73,13 @@ impl Record {
     }
 }
 
-/// Whether a member's permissions let it take all messages of its group. It would otherwise discard the denied ones.
+/// Whether the client may receive all topics of the group `key`, if it is one. A member that may not would discard
+/// messages that the other members should get.
 fn may_share(client: &impl Client, key: &str) -> bool {
     !is_shared(key) || parts(key).all(|subject| client.access(subject.as_bytes()) != Access::Filtered)
 }
 
-/// Adds or updates the subscriptions of `key` to routed messages. The error is a reason code.
+/// Adds or updates the router's subscriptions for `key`. The error is a reason code.
 fn subscribe_live(
     client: &mut impl Client,
     key: &str,
@@ -244,8 +245,8 @@ impl Session {
         self.changes.answers.push(Control::UnsubAck { id, codes });
     }
 
-    /// Stores the pending changes, and answers their packets. Many clients ignore a refusal, so a temporary failure
-    /// closes the connection instead.
+    /// Stores the pending changes, and answers their packets. Many clients ignore a failure code in SUBACK, so a temporary
+    /// failure closes the connection instead.
     pub(super) async fn apply_changes(&mut self, client: &mut impl Client) -> Result<(), End> {
         let mut changes = std::mem::take(&mut self.changes);
         let mut stored = self.store_changes(client, &changes.added).await;
@@ -278,7 +279,7 @@ impl Session {
         self.wait_until(client, deadline_ms, |session| !session.retained.is_reading())
             .await?;
         if self.mark_retained_due() {
-            // Otherwise a crash would lose them.
+            // Store the marks before SUBACK, or a crash would lose the retained messages.
             self.consumers.sync_by(client.now_ms() + RETRY_MS);
             self.save(client)
                 .await
@@ -289,7 +290,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes back the subscriptions that got no SUBACK. They may lack their start, and would then get older messages.
+    /// Reverts the subscriptions that got no SUBACK. They may lack their start sequence, and would then get older messages.
     pub(super) fn discard_changes(&mut self) {
         for added in std::mem::take(&mut self.changes).added.iter().rev() {
             self.restore(added);
@@ -346,7 +347,7 @@ impl Session {
         self.sync(client).await
     }
 
-    /// A replaced subscription must not lose its queued messages, so one that drops to QoS 0 keeps its QoS for now.
+    /// A replaced subscription must not lose its queued messages, so a change to QoS 0 waits until the queue is empty.
     async fn defer_downgrades(&mut self, client: &mut impl Client, added: &[Added]) -> Result<(), Failure> {
         let mut has_backlog = None;
         for Added { key, previous, .. } in added.iter().filter(|added| !is_shared(&added.key)) {
@@ -416,7 +417,7 @@ impl Session {
         Ok(false)
     }
 
-    /// Takes back the added subscriptions, or only those with QoS 1 or 2, and refuses them in their answers.
+    /// Reverts the added subscriptions, or only those with QoS 1 or 2, and refuses them in their SUBACKs.
     fn revert(
         &mut self,
         client: &mut impl Client,

@@ -5,7 +5,7 @@
 //!   QoS 2   PUBLISH, PUBREC ─▶ store a marker ─▶ durable ack ─▶ PUBREL, PUBCOMP ─▶ durable ack of the marker
 //! ```
 //!
-//! A client recognizes a repeated QoS 2 message by its packet identifier, until PUBREL. So the identifier follows from
+//! A client recognizes a repeated QoS 2 message by its packet identifier, until PUBREL. So the identifier is derived from
 //! the stream sequence, and PUBREL is sent only when the consumer cannot deliver the message again. The marker in
 //! `$MQTT_out` makes the next connection repeat that PUBREL. A session that ends with its connection needs none.
 
@@ -51,7 +51,7 @@ pub(super) struct Flight {
     /// The ack subjects of the message and of its marker; empty where there is none.
     pub(super) ack: Box<[u8]>,
     pub(super) marker: Box<[u8]>,
-    /// The subscription, if it is a retained message.
+    /// For a retained message, the key of its subscription.
     pub(super) retained_for: Option<Arc<str>>,
     /// When the stage began, or its last request was sent.
     since_ms: u64,
@@ -75,14 +75,14 @@ impl Flight {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     pub(super) waiting: BTreeMap<Origin, Box<Delivery>>,
-    /// By packet identifier.
+    /// The messages in flight, by packet identifier.
     pub(super) flights: BTreeMap<u16, Box<Flight>>,
     ids: BTreeMap<Origin, u16>,
     /// The messages that stay unacknowledged for dormant subscriptions.
     pub(super) kept: BTreeSet<Origin>,
     /// Packet identifiers by the id of their request.
     requests: BTreeMap<u64, u16>,
-    /// The number of markers from earlier connections that have yet to arrive, and until when they are waited for.
+    /// The number of markers from earlier connections that have yet to arrive, and the deadline for them.
     expected_markers: Option<(u64, u64)>,
     timer_ms: Option<u64>,
     /// When the consumers were last told that their messages are in progress.
@@ -116,7 +116,7 @@ impl Window {
         }
     }
 
-    /// Holds messages back until `count` markers have arrived, whose packet identifiers are still in use.
+    /// Holds messages back until `count` markers have arrived, since those name packet identifiers that are still in use.
     pub(super) fn expect_markers(&mut self, client: &impl Client, count: u64) {
         self.expected_markers =
             (count > 0).then(|| (count, client.now_ms().saturating_add(client.api_timeout_ms())));
@@ -126,7 +126,7 @@ impl Window {
         self.expected_markers.is_some()
     }
 
-    /// Queues a delivery. One that is in flight is sent again only to an MQTT 3.1.1 client that is late to answer.
+    /// Queues a delivery. A redelivery of a message in flight is sent only to an MQTT 3.1.1 client whose ack is overdue.
     pub(super) fn add(
         &mut self,
         client: &impl Client,
@@ -149,7 +149,8 @@ impl Window {
         self.waiting.insert(origin, delivery);
     }
 
-    /// The packet identifier for sending the message at `origin` now, within a window of `size`.
+    /// The packet identifier for the message at `origin`. `None` if the message has to wait, because the window of `size`
+    /// is full or its QoS 2 identifier is in use.
     pub(super) fn id_for(&self, origin: Origin, qos: QoS, size: u16) -> Option<u16> {
         if let Some(id) = self.ids.get(&origin).filter(|_| origin.source != NO_SOURCE) {
             return Some(*id);
@@ -173,7 +174,7 @@ impl Window {
         self.flights.insert(id, Box::new(flight));
     }
 
-    /// Ends the flight `id`, and acknowledges what it still has to.
+    /// Frees the packet identifier `id`. Acknowledges its message and marker, unless a QoS 2 stage has done so.
     pub(super) fn finish(&mut self, client: &mut impl Client, id: u16) {
         let Some(flight) = self.flights.remove(&id) else {
             return;
@@ -184,7 +185,7 @@ impl Window {
             self.requests.remove(&request);
         }
         if self.flights.is_empty() && self.waiting.is_empty() {
-            // An emptied map keeps its last node, and most clients are idle.
+            // Free the memory: an emptied map keeps its last node, and most clients are idle.
             (self.flights, self.waiting, self.ids) = Default::default();
         }
         if matches!(flight.stage, Stage::Sent(_)) {
@@ -237,7 +238,7 @@ impl Window {
         Ok(())
     }
 
-    /// The marker has the packet identifier in a header, and the message's ack subject as its payload.
+    /// Stores the marker for `id`, with the packet identifier in a header and the message's ack subject as its payload.
     pub(super) fn store_marker(
         &mut self,
         client: &mut impl Client,
@@ -281,7 +282,7 @@ impl Window {
             self.insert(client, id, flight);
             return self.enter(client, id, Stage::Confirming);
         };
-        // Another message has the identifier for now. The marker is delivered again.
+        // If another message is using the identifier, the marker stays unacknowledged, and is redelivered later.
         let is_other = origin.source != NO_SOURCE && origin != flight.origin;
         if is_other || flight.stage == Stage::Sent(QoS::AtLeastOnce) {
             return;
@@ -304,7 +305,7 @@ impl Window {
         }
     }
 
-    /// Begins `stage`, or repeats its request. A stage with nothing to acknowledge passes at once.
+    /// Begins `stage`, or repeats its request. A stage with nothing to acknowledge is skipped.
     fn enter(&mut self, client: &mut impl Client, id: u16, stage: Stage) {
         let Some(flight) = self.flights.get_mut(&id) else {
             return;
@@ -351,7 +352,8 @@ impl Window {
         Ok(())
     }
 
-    /// Repeats unanswered acks, and keeps the consumers from delivering again what has not been given up.
+    /// Repeats unanswered acks and PUBRELs, and reports progress, so that the consumers do not redeliver the messages
+    /// that this connection is still handling.
     pub(super) fn on_timer(&mut self, client: &mut impl Client, version: Version) -> Result<(), End> {
         if self.deadline_ms().is_none_or(|at_ms| at_ms > client.now_ms()) {
             return Ok(());

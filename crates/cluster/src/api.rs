@@ -1,5 +1,6 @@
 //! Decides which server answers a JetStream API call. Every server receives each call, and all but one stay silent.
 
+use natterjack_jsapi::subjects::Responder;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 /// This server's role in answering a call.
@@ -32,16 +33,19 @@ pub enum GroupStatus {
 }
 
 /// Decides this server's role in `call`. `meta` is the state of the meta group, and `stream` that of the stream named
-/// by [`responsible_stream`], if it exists. `is_deleted` says whether a consumer of that stream has a tombstone.
+/// by [`ApiCall::responsible_stream`], if it exists. `is_deleted` says whether a consumer of that stream has a tombstone.
 pub fn role(
     call: &ApiCall<'_>,
     meta: GroupStatus,
     stream: Option<GroupStatus>,
     is_deleted: impl Fn(&str) -> bool,
 ) -> Role {
+    match call.spec().responder {
+        Responder::Nobody => return Role::Silent,
+        Responder::Subscriber => return Role::Answer,
+        Responder::MetaLeader | Responder::StreamLeader(_) => {}
+    }
     let role = match (stream, meta) {
-        _ if is_unsupported(call) => return Role::Silent,
-        _ if !is_for_meta_leader(call) && responsible_stream(call).is_none() => Role::Answer,
         // The meta leader also reports a missing stream.
         (None, GroupStatus::Leads) | (Some(GroupStatus::Leads), _) => Role::Answer,
         // As on nats-server, a restore gets no answer then.
@@ -56,73 +60,14 @@ pub fn role(
     tombstone_error(call, is_deleted).map_or(role, Role::Refuse)
 }
 
-/// The stream that a call is about.
-pub const fn stream_of<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
-    match *call {
-        ApiCall::StreamInfo { stream }
-        | ApiCall::StreamPurge { stream }
-        | ApiCall::StreamMsgGet { stream }
-        | ApiCall::StreamMsgDelete { stream }
-        | ApiCall::ConsumerCreate { stream, .. }
-        | ApiCall::ConsumerDurableCreate { stream, .. }
-        | ApiCall::ConsumerNames { stream }
-        | ApiCall::ConsumerList { stream }
-        | ApiCall::ConsumerInfo { stream, .. }
-        | ApiCall::ConsumerDelete { stream, .. }
-        | ApiCall::ConsumerPause { stream, .. }
-        | ApiCall::ConsumerUnpin { stream, .. }
-        | ApiCall::ConsumerReset { stream, .. } => Some(stream),
-        _ => None,
-    }
-}
-
-/// Whether the meta leader answers the call.
-pub const fn is_for_meta_leader(call: &ApiCall<'_>) -> bool {
-    matches!(
-        call,
-        ApiCall::Info
-            | ApiCall::StreamCreate { .. }
-            | ApiCall::StreamUpdate { .. }
-            | ApiCall::StreamDelete { .. }
-            | ApiCall::StreamRestore { .. }
-            | ApiCall::StreamNames
-            | ApiCall::StreamList
-            | ApiCall::StreamPeerRemove { .. }
-            | ApiCall::StreamPeerEvacuate { .. }
-            | ApiCall::StreamCancelMove { .. }
-    )
-}
-
-/// Whether the call gets no answer in a cluster.
-pub const fn is_unsupported(call: &ApiCall<'_>) -> bool {
-    matches!(
-        call,
-        ApiCall::TemplateCreate { .. }
-            | ApiCall::TemplateInfo { .. }
-            | ApiCall::TemplateDelete { .. }
-            | ApiCall::TemplateNames
-    )
-}
-
-/// The stream whose leader answers the call.
-pub const fn responsible_stream<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
-    match *call {
-        ApiCall::StreamSnapshot { stream }
-        | ApiCall::StreamLeaderStepDown { stream }
-        | ApiCall::ConsumerPeerRemove { stream, .. }
-        | ApiCall::ConsumerPeerEvacuate { stream, .. }
-        | ApiCall::ConsumerLeaderStepDown { stream, .. } => Some(stream),
-        _ => stream_of(call),
-    }
-}
-
 /// Role of the server that answers for a stream without a quorum.
 fn without_quorum(call: &ApiCall<'_>) -> Role {
     match call {
         ApiCall::ConsumerDelete { consumer, .. } => Role::DeleteConsumer((*consumer).to_owned()),
-        ApiCall::StreamInfo { .. } | ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
-            Role::FromReplica
-        }
+        ApiCall::StreamInfo { .. }
+        | ApiCall::StreamExplain { .. }
+        | ApiCall::ConsumerNames { .. }
+        | ApiCall::ConsumerList { .. } => Role::FromReplica,
         ApiCall::StreamSnapshot { .. } | ApiCall::ConsumerUnpin { .. } | ApiCall::ConsumerReset { .. } => {
             Role::Silent
         }
@@ -134,14 +79,20 @@ fn without_quorum(call: &ApiCall<'_>) -> Role {
 /// those may be stale, so it never reports a consumer as missing.
 fn while_offline(call: &ApiCall<'_>) -> Role {
     Role::Refuse(match call {
-        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerPause { .. } => errors::CONSUMER_OFFLINE,
+        ApiCall::ConsumerInfo { .. }
+        | ApiCall::ConsumerExplain { .. }
+        | ApiCall::ConsumerUnblock { .. }
+        | ApiCall::StreamRedrive { .. }
+        | ApiCall::ConsumerPause { .. } => errors::CONSUMER_OFFLINE,
         ApiCall::ConsumerDelete { consumer, .. } => {
             return Role::DeleteConsumer((*consumer).to_owned());
         }
         ApiCall::ConsumerCreate { .. } | ApiCall::ConsumerDurableCreate { .. } => {
             errors::INSUFFICIENT_RESOURCES
         }
-        ApiCall::StreamInfo { .. } => errors::STREAM_OFFLINE,
+        ApiCall::StreamInfo { .. } | ApiCall::StreamExplain { .. } | ApiCall::StreamTier { .. } => {
+            errors::STREAM_OFFLINE
+        }
         ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
             return Role::ListConsumerNames;
         }
@@ -153,6 +104,9 @@ fn while_offline(call: &ApiCall<'_>) -> Role {
 fn tombstone_error(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<ApiError> {
     match *call {
         ApiCall::ConsumerInfo { consumer, .. }
+        | ApiCall::ConsumerExplain { consumer, .. }
+        | ApiCall::ConsumerUnblock { consumer, .. }
+        | ApiCall::StreamRedrive { consumer, .. }
         | ApiCall::ConsumerDelete { consumer, .. }
         | ApiCall::ConsumerPause { consumer, .. } => {
             is_deleted(consumer).then_some(errors::CONSUMER_NOT_FOUND)
@@ -183,5 +137,37 @@ mod tests {
         assert_eq!(info(LedElsewhere, Some(Offline)), Role::Silent);
         assert_eq!(info(NoQuorum, Some(Leads)), Role::Answer);
         assert_eq!(info(NoQuorum, Some(NoQuorum)), Role::FromReplica);
+    }
+
+    #[test]
+    fn an_extension_is_answered_by_the_same_server_as_the_call_that_it_resembles() {
+        let states = [Leads, NoQuorum, Offline, GroupStatus::AwaitsMove, LedElsewhere];
+        let roles = |subject| {
+            let call = ApiCall::parse(subject).unwrap();
+            let mut roles = Vec::new();
+            for (meta, is_deleted) in states.into_iter().flat_map(|meta| [(meta, false), (meta, true)]) {
+                let streams = states.into_iter().map(Some).chain([None]);
+                roles.extend(streams.map(|stream| role(&call, meta, stream, |_| is_deleted)));
+            }
+            roles
+        };
+        for (extension, resembled) in [
+            ("STREAM.EXPLAIN.S", "STREAM.INFO.S"),
+            ("STREAM.FILL.S", "STREAM.PURGE.S"),
+            ("STREAM.REDRIVE.S.c", "CONSUMER.INFO.S.c"),
+            ("CONSUMER.EXPLAIN.S.c", "CONSUMER.INFO.S.c"),
+            ("CONSUMER.UNBLOCK.S.c", "CONSUMER.INFO.S.c"),
+            ("TIER.LIST", "STREAM.NAMES"),
+            ("TIER.RESTORE", "STREAM.NAMES"),
+        ] {
+            assert_eq!(roles(extension), roles(resembled), "{extension}");
+        }
+        // Only a leader knows the state of a tier.
+        let without_replica = |role| match role {
+            Role::FromReplica => Role::Refuse(errors::CLUSTER_NOT_AVAIL),
+            role => role,
+        };
+        let expected: Vec<Role> = roles("STREAM.INFO.S").into_iter().map(without_replica).collect();
+        assert_eq!(roles("STREAM.TIER.S"), expected);
     }
 }

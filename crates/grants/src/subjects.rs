@@ -33,7 +33,7 @@ pub(crate) enum Call<'a> {
     },
     /// A write to this subject of a bucket.
     Put(&'a str),
-    /// Anything else, including the calls that [`ApiCall`] lacks.
+    /// Anything else, including the calls of the system account.
     Unknown,
 }
 
@@ -107,9 +107,9 @@ impl<'a> Call<'a> {
             | ApiCall::DirectGet { stream, .. }
             | ApiCall::ConsumerCreate { stream, .. }
             | ApiCall::ConsumerDurableCreate { stream, .. } => Need::Read(stream),
-            ApiCall::MsgNext { stream, consumer } | ApiCall::ConsumerInfo { stream, consumer } => {
-                Need::Use(stream, consumer)
-            }
+            ApiCall::MsgNext { stream, consumer }
+            | ApiCall::ConsumerInfo { stream, consumer }
+            | ApiCall::ConsumerExplain { stream, consumer } => Need::Use(stream, consumer),
             ApiCall::ConsumerDelete { stream, consumer }
             | ApiCall::ConsumerPause { stream, consumer }
             | ApiCall::ConsumerReset { stream, consumer }
@@ -131,7 +131,14 @@ impl<'a> Call<'a> {
             | ApiCall::TemplateNames
             | ApiCall::ConsumerLeaderStepDown { .. }
             | ApiCall::ConsumerPeerRemove { .. }
-            | ApiCall::ConsumerPeerEvacuate { .. } => Need::Never,
+            | ApiCall::ConsumerPeerEvacuate { .. }
+            | ApiCall::StreamExplain { .. }
+            | ApiCall::StreamTier { .. }
+            | ApiCall::StreamFill { .. }
+            | ApiCall::StreamRedrive { .. }
+            | ApiCall::ConsumerUnblock { .. }
+            | ApiCall::TierList
+            | ApiCall::TierRestore => Need::Never,
         }
     }
 }

@@ -9,9 +9,8 @@ use crate::Caller;
 use crate::entries::Entry;
 
 const SUBJECTS: &str = include_str!("../../../jsapi/src/api/subjects.rs");
-/// The files that name the calls which `ApiCall` lacks.
-const EXTENSIONS: [&str; 5] = [
-    include_str!("../../../jetstream-server/src/api/calls.rs"),
+/// The files that name the extensions for clients, and the calls of the system account.
+const EXTENSIONS: [&str; 4] = [
     include_str!("../../../jetstream-server/src/api/cluster/system.rs"),
     include_str!("../../../jsapi/src/extensions/incoming.rs"),
     include_str!("../../../jsapi/src/extensions/redrive.rs"),
@@ -120,7 +119,7 @@ fn every_call_has_a_decision_with_and_without_a_domain() {
     let variants: Vec<&str> = lines
         .filter(|line| line.starts_with(char::is_uppercase))
         .collect();
-    assert!(variants.len() >= 34, "the declaration has moved");
+    assert!(variants.len() >= 42, "the declaration has moved");
     for variant in variants {
         assert!(
             parsed.iter().any(|call| call.split(' ').next() == Some(variant)),
@@ -137,7 +136,7 @@ fn every_call_has_a_decision_with_and_without_a_domain() {
         .flat_map(literals)
         .filter(is_call)
         .collect();
-    assert!(extensions.len() >= 7, "the extensions have moved: {extensions:?}");
+    assert!(extensions.len() >= 6, "the extensions have moved: {extensions:?}");
     for extension in extensions {
         assert!(
             listed.clone().any(|call| call.starts_with(extension)),
@@ -146,7 +145,7 @@ fn every_call_has_a_decision_with_and_without_a_domain() {
     }
 }
 
-/// A new API subject that parses as an existing `ApiCall`, as `EXPLAIN` does, must not be authorized by accident.
+/// A new API subject that parses as an existing `ApiCall` must not be authorized by accident.
 #[test]
 fn no_other_combination_of_the_apis_words_is_allowed() {
     let sources = EXTENSIONS.into_iter().chain([SUBJECTS]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use natterjack_jsapi::{ApiCall, errors};
 
-use super::calls::{check_before_api_level, is_clustered_only, is_step_down};
+use super::calls::{check_before_api_level, check_body, is_clustered_only, is_step_down};
 use super::{ApiTask, Request};
 use crate::reconcile::node::ClusterNode;
 
@@ -28,8 +28,8 @@ impl ApiTask {
         Some(Mode::Standalone)
     }
 
-    /// Rejects a call that has waited too long, needs a higher API level, or whose account has no JetStream. Returns
-    /// whether it passed.
+    /// Rejects a call that has waited too long, needs a higher API level, whose account has no JetStream, or that
+    /// breaks its body rule. Returns whether it passed.
     pub(super) fn admit(&mut self, request: &Request, call: &ApiCall<'_>) -> bool {
         let kind = call.response();
         if let Err(error) = request.check_deadline(&self.account) {
@@ -46,7 +46,10 @@ impl ApiTask {
         }
         if self.account.is_enabled() {
             request.change.iter().for_each(|change| change.start());
-            return true;
+            let checked = check_body(request, call);
+            return checked
+                .inspect_err(|error| self.respond_error(request, kind, error))
+                .is_ok();
         }
         // For a step-down, nats-server checks the stream before the account.
         if is_step_down(call) {

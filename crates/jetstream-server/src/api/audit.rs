@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::Effects as _;
-use natterjack_jsapi::GoTime;
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX, ClientInfo};
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::{ApiCall, GoTime};
 use natterjack_net::clock;
 use natterjack_subject::names::nuid;
 
@@ -59,10 +59,11 @@ pub(super) fn record_response(outbox: &mut Outbox, account: &JsAccount, request:
         account.api_total.fetch_add(1, Ordering::Relaxed);
     }
     request.change.iter().for_each(|change| change.finish(response));
+    let is_fill = matches!(request.call(), Some(ApiCall::StreamFill { .. }));
     let exchange = Exchange {
         suffix: &request.suffix,
         // A fill holds stored messages, which subscribers to advisories may have no right to read.
-        body: if request.is_fill() { &[] } else { &request.body },
+        body: if is_fill { &[] } else { &request.body },
         response,
     };
     publish(outbox, &exchange, |o| {

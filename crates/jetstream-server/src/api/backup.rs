@@ -32,9 +32,6 @@ impl ApiTask {
     }
 
     async fn try_snapshot(&mut self, request: &Request, name: &str) -> Result<(), ApiError> {
-        if request.is_empty() {
-            return Err(errors::BAD_REQUEST);
-        }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let mut params: Snapshot = request.parse("JSApiStreamSnapshotRequest", self.account.is_strict())?;
         request
@@ -90,9 +87,6 @@ impl ApiTask {
     }
 
     fn try_restore(&self, request: &Request, name: &str) -> Result<Restore, ApiError> {
-        if request.is_empty() {
-            return Err(errors::BAD_REQUEST);
-        }
         let mut params: request::Restore =
             request.parse("JSApiStreamRestoreRequest", self.account.is_strict())?;
         if params.config.name.is_empty() {

@@ -1,54 +1,11 @@
 //! Classifies API calls, and runs the checks that need no stream.
 
-pub(super) use natterjack_cluster::api::stream_of;
 use natterjack_jsapi::consumer::CreateRequest;
-use natterjack_jsapi::extensions::incoming::FILL;
-use natterjack_jsapi::extensions::redrive::{REDRIVE, UNBLOCK};
-use natterjack_jsapi::extensions::tier::{STREAM_TIER, TIER_LIST, TIER_RESTORE};
 use natterjack_jsapi::request::Pause;
+use natterjack_jsapi::subjects::BodyRule;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::Request;
-
-/// Returns a stream's info with the publishes that it has refused.
-pub(super) const STREAM_EXPLAIN: &str = "STREAM.EXPLAIN";
-
-/// Parses the subject of an API call. [`ApiCall`] is closed, so each later call counts as one that goes to the same server:
-/// STREAM.EXPLAIN and STREAM.TIER as STREAM.INFO, STREAM.FILL as STREAM.PURGE, TIER.LIST and TIER.RESTORE as STREAM.NAMES,
-/// and the calls about dead letters as CONSUMER.INFO.
-pub(super) fn parse_call(suffix: &str) -> Option<ApiCall<'_>> {
-    let names_of = |call| suffix.strip_prefix(call)?.strip_prefix('.');
-    ApiCall::parse(suffix).or_else(|| {
-        if [TIER_LIST, TIER_RESTORE].contains(&suffix) {
-            return Some(ApiCall::StreamNames);
-        }
-        if let Some(stream) = names_of(STREAM_EXPLAIN).or_else(|| names_of(STREAM_TIER)) {
-            return (!stream.contains('.')).then_some(ApiCall::StreamInfo { stream });
-        }
-        if let Some(stream) = names_of(FILL) {
-            return (!stream.contains('.')).then_some(ApiCall::StreamPurge { stream });
-        }
-        let (stream, consumer) = [REDRIVE, UNBLOCK]
-            .into_iter()
-            .find_map(names_of)?
-            .split_once('.')?;
-        (!consumer.contains('.')).then_some(ApiCall::ConsumerInfo { stream, consumer })
-    })
-}
-
-/// The type of the response, if `suffix` is a call that [`ApiCall`] lacks.
-pub(super) fn response_kind(suffix: &str) -> Option<&'static str> {
-    let calls = [
-        (FILL, "stream_fill_response"),
-        (REDRIVE, "stream_redrive_response"),
-        (UNBLOCK, "consumer_unblock_response"),
-    ];
-    let found = calls.iter().find(|(call, _)| suffix.starts_with(call));
-    found.map_or_else(
-        || super::stream::tier::response_kind(suffix),
-        |(_, kind)| Some(*kind),
-    )
-}
 
 /// Whether `call` needs clustered mode.
 pub(super) const fn is_clustered_only(call: &ApiCall<'_>) -> bool {
@@ -72,16 +29,32 @@ pub(super) const fn is_step_down(call: &ApiCall<'_>) -> bool {
     )
 }
 
+/// A call that the stream's leader forwards to the server that serves the consumer, and answers itself if that is silent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ConsumerCall {
+    /// CONSUMER.INFO or CONSUMER.EXPLAIN.
+    Info,
+    DeadLetters(DeadLetterCall),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DeadLetterCall {
+    Redrive,
+    Unblock,
+}
+
 /// A call that the stream's task handles, other than the creation of a consumer.
 #[derive(Debug)]
 pub(crate) enum StreamCall {
+    /// STREAM.INFO or STREAM.EXPLAIN.
     Info,
     Purge,
+    Fill,
     GetMessage,
     DeleteMessage,
     ConsumerNames,
     ConsumerList,
-    ConsumerInfo(String),
+    Consumer(String, ConsumerCall),
     DeleteConsumer(String),
     PauseConsumer(String),
     UnpinConsumer(String),
@@ -92,13 +65,24 @@ impl StreamCall {
     /// Returns `None` for any other call.
     pub(super) fn new(call: &ApiCall<'_>) -> Option<Self> {
         Some(match *call {
-            ApiCall::StreamInfo { .. } => Self::Info,
+            ApiCall::StreamInfo { .. } | ApiCall::StreamExplain { .. } => Self::Info,
+            ApiCall::StreamFill { .. } => Self::Fill,
             ApiCall::StreamPurge { .. } => Self::Purge,
             ApiCall::StreamMsgGet { .. } => Self::GetMessage,
             ApiCall::StreamMsgDelete { .. } => Self::DeleteMessage,
             ApiCall::ConsumerNames { .. } => Self::ConsumerNames,
             ApiCall::ConsumerList { .. } => Self::ConsumerList,
-            ApiCall::ConsumerInfo { consumer, .. } => Self::ConsumerInfo(consumer.to_owned()),
+            ApiCall::ConsumerInfo { consumer, .. } | ApiCall::ConsumerExplain { consumer, .. } => {
+                Self::Consumer(consumer.to_owned(), ConsumerCall::Info)
+            }
+            ApiCall::StreamRedrive { consumer, .. } => Self::Consumer(
+                consumer.to_owned(),
+                ConsumerCall::DeadLetters(DeadLetterCall::Redrive),
+            ),
+            ApiCall::ConsumerUnblock { consumer, .. } => Self::Consumer(
+                consumer.to_owned(),
+                ConsumerCall::DeadLetters(DeadLetterCall::Unblock),
+            ),
             ApiCall::ConsumerDelete { consumer, .. } => Self::DeleteConsumer(consumer.to_owned()),
             ApiCall::ConsumerPause { consumer, .. } => Self::PauseConsumer(consumer.to_owned()),
             ApiCall::ConsumerUnpin { consumer, .. } => Self::UnpinConsumer(consumer.to_owned()),
@@ -110,13 +94,14 @@ impl StreamCall {
     /// The consumer that the call is about.
     pub(super) fn consumer(&self) -> Option<&str> {
         match self {
-            Self::ConsumerInfo(name)
+            Self::Consumer(name, _)
             | Self::DeleteConsumer(name)
             | Self::PauseConsumer(name)
             | Self::UnpinConsumer(name)
             | Self::ResetConsumer(name) => Some(name),
             Self::Info
             | Self::Purge
+            | Self::Fill
             | Self::GetMessage
             | Self::DeleteMessage
             | Self::ConsumerNames
@@ -133,7 +118,7 @@ impl StreamCall {
                 | Self::DeleteMessage
                 | Self::ConsumerNames
                 | Self::ConsumerList
-                | Self::ConsumerInfo(_)
+                | Self::Consumer(..)
         )
     }
 
@@ -148,21 +133,11 @@ impl StreamCall {
 
 /// Checks that the body is empty or present, as `call` requires.
 pub(super) fn check_body(request: &Request, call: &ApiCall<'_>) -> Result<(), ApiError> {
-    let must_be_empty = matches!(
-        call,
-        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. }
-    ) && response_kind(&request.suffix).is_none();
-    let needs_body = matches!(
-        call,
-        ApiCall::StreamMsgGet { .. } | ApiCall::StreamMsgDelete { .. }
-    );
-    if must_be_empty && !request.is_empty() {
-        return Err(errors::NOT_EMPTY_REQUEST);
+    match call.spec().body {
+        BodyRule::Empty if !request.is_empty() => Err(errors::NOT_EMPTY_REQUEST),
+        BodyRule::Required if request.is_empty() => Err(errors::BAD_REQUEST),
+        BodyRule::Empty | BodyRule::Required | BodyRule::Any => Ok(()),
     }
-    if needs_body && request.is_empty() {
-        return Err(errors::BAD_REQUEST);
-    }
-    Ok(())
 }
 
 /// Runs the checks that nats-server performs before it rejects a request for its required API level.
@@ -178,7 +153,7 @@ pub(super) fn check_before_api_level(
         ApiCall::ConsumerPause { .. } => request
             .parse::<Pause>("JSApiConsumerPauseRequest", strict)
             .map(drop),
-        ApiCall::ConsumerInfo { .. } => check_body(request, call),
+        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerExplain { .. } => check_body(request, call),
         _ => Ok(()),
     }
 }

@@ -111,7 +111,7 @@ impl StreamApiRequest {
             .consumer_info(id, now)
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut json = self.info_response(cx, id, info);
-        if self.request.suffix.starts_with("CONSUMER.EXPLAIN.") {
+        if self.explains {
             let explanation =
                 serde_json::to_vec(&findings::explain(&mut cx.group, id, now)).unwrap_or_default();
             // Remove the closing brace to append a field. The info object is never empty.

@@ -18,10 +18,9 @@ fn check_parses<T: json::GoFields + Default>(
 pub(super) fn error_for(request: &Request, call: &ApiCall<'_>, strict: bool) -> Option<ApiError> {
     let checked = match call {
         ApiCall::ConsumerReset { .. } => return None,
-        ApiCall::StreamInfo { .. } => {
+        ApiCall::StreamInfo { .. } | ApiCall::StreamExplain { .. } => {
             check_parses::<StreamInfoRequest>(request, "JSApiStreamInfoRequest", strict)
         }
-        ApiCall::StreamPurge { .. } if request.is_fill() => Ok(()),
         ApiCall::StreamPurge { .. } => stream::parse_purge(request, strict).map(drop),
         ApiCall::StreamMsgGet { .. } => message::parse_msg_get(request, strict).map(drop),
         ApiCall::StreamMsgDelete { .. } => {

@@ -35,7 +35,6 @@ use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::requester::Requester;
 use natterjack_broker::router::sub::Service;
 use natterjack_jetstream::has_api_level;
-use natterjack_jsapi::extensions::incoming::FILL;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::mailbox::{ByteReservation, Mailbox};
@@ -46,7 +45,6 @@ use tokio::time::timeout;
 use self::admission::Mode;
 use self::body::{copied_seq, stream_identity};
 pub(crate) use self::calls::StreamCall;
-use self::calls::{check_body, stream_of};
 use self::create_consumer::CreateNames;
 pub(crate) use self::create_consumer::ParsedCreation;
 pub(super) use self::queue::RequestQueue;
@@ -99,8 +97,9 @@ impl Request {
         }
     }
 
-    fn is_fill(&self) -> bool {
-        self.suffix.starts_with(FILL)
+    /// Returns `None` for a call about whole accounts, and for an unknown one.
+    fn call(&self) -> Option<ApiCall<'_>> {
+        ApiCall::parse(&self.suffix)
     }
 
     /// A request without a reply subject, whose response the caller sends: the forwarding server or the system
@@ -266,14 +265,14 @@ impl ApiTask {
     async fn handle(&mut self, request: &Request) {
         if let Err(cause) = catch_async(self.handle_call(request)).await {
             let error = report_panic(&cause);
-            if let Some(call) = calls::parse_call(&request.suffix) {
+            if let Some(call) = request.call() {
                 self.respond_error(request, call.response(), &error);
             }
         }
     }
 
     async fn handle_call(&mut self, request: &Request) {
-        let Some(call) = calls::parse_call(&request.suffix) else {
+        let Some(call) = request.call() else {
             return moves::handle_account_move(&self.account, request).await;
         };
         // As in nats-server. Otherwise a republished message or a publish ack could reset a consumer.
@@ -287,7 +286,6 @@ impl ApiTask {
             && self.admit(request, &call)
         {
             let is_handled = match &mode {
-                _ if self.handle_tier_call(request, stream_of(&call)) => true,
                 Mode::Standalone => false,
                 Mode::Clustered(node) => {
                     self.handle_as_meta_leader(node, request, &call).await
@@ -315,6 +313,9 @@ impl ApiTask {
             ApiCall::TemplateDelete { template } => self.template_delete(request, template).await,
             ApiCall::StreamNames => self.stream_names(request),
             ApiCall::StreamList => self.stream_list(request).await,
+            ApiCall::StreamTier { .. } | ApiCall::TierList | ApiCall::TierRestore => {
+                self.start_tier_call(request, call)
+            }
             ApiCall::MsgNext { .. } | ApiCall::DirectGet { .. } => {}
             _ => self.submit_to_stream(request, call),
         }
@@ -322,14 +323,9 @@ impl ApiTask {
 
     /// Passes a call about one stream to that stream's task.
     fn submit_to_stream(&mut self, request: &Request, call: &ApiCall<'_>) {
-        let (Some(name), Some(stream_call)) = (stream_of(call), StreamCall::new(call)) else {
+        let (Some(name), Some(stream_call)) = (call.responsible_stream(), StreamCall::new(call)) else {
             return;
         };
-        let kind = call.response();
-        if let Err(error) = check_body(request, call) {
-            self.respond_error(request, kind, &error);
-            return;
-        }
         let Some(stream) = self.account.stream(name) else {
             self.respond_missing_stream(request, call);
             return;
@@ -358,7 +354,6 @@ impl ApiTask {
 
     fn respond_error(&mut self, request: &Request, kind: &str, error: &ApiError) {
         audit::count_error(&self.account);
-        let kind = stream::tier::response_kind(&request.suffix).unwrap_or(kind);
         let mut out = Vec::new();
         encode_error(&mut out, kind, error);
         self.respond(request, &out);

@@ -10,7 +10,6 @@ use natterjack_broker::conn::Conn;
 use natterjack_jsapi::{ApiCall, ApiError};
 use natterjack_net::panics::catch_async;
 
-use super::calls::stream_of;
 use super::{ApiTask, Request, audit};
 
 /// Maximum number of pending changes per account.
@@ -76,13 +75,17 @@ impl PendingChanges {
                 has_stream(stream) || self.owners.len() >= PENDING_MAX
             }
             // A client sees its own changes, even if it has not waited for their responses.
-            ApiCall::Info | ApiCall::StreamNames | ApiCall::StreamList => {
+            ApiCall::Info
+            | ApiCall::StreamNames
+            | ApiCall::StreamList
+            | ApiCall::TierList
+            | ApiCall::TierRestore => {
                 let client = request.conn().map(Arc::as_ptr);
                 self.owners
                     .iter()
                     .any(|(_, conn)| conn.as_ref().map(Arc::as_ptr) == client)
             }
-            _ => stream_of(call).map_or(!self.is_empty(), has_stream),
+            _ => call.responsible_stream().map_or(!self.is_empty(), has_stream),
         }
     }
 }

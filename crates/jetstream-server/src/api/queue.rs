@@ -7,6 +7,7 @@ pub(super) mod overload;
 use std::sync::Arc;
 
 use natterjack_config::Options;
+use natterjack_jsapi::ApiCall;
 use natterjack_jsapi::advisory;
 use natterjack_net::clock;
 use natterjack_net::mailbox::MailboxQueue;
@@ -74,25 +75,24 @@ impl Limits {
     }
 }
 
-/// Subject prefixes of info requests, which have a separate queue in nats-server.
-const INFO_PREFIXES: [&str; 11] = [
-    "INFO",
-    "STREAM.NAMES",
-    "STREAM.LIST",
-    "STREAM.INFO.",
-    "STREAM.EXPLAIN.",
-    "STREAM.TIER.",
-    "TIER.LIST",
-    "CONSUMER.INFO.",
-    "CONSUMER.EXPLAIN.",
-    "CONSUMER.NAMES.",
-    "CONSUMER.LIST.",
-];
-
+/// Whether nats-server would put `request` into its separate queue for infos.
 fn is_info_request(request: &Request) -> bool {
-    INFO_PREFIXES
-        .iter()
-        .any(|prefix| request.suffix.starts_with(prefix))
+    matches!(
+        request.call(),
+        Some(
+            ApiCall::Info
+                | ApiCall::StreamNames
+                | ApiCall::StreamList
+                | ApiCall::StreamInfo { .. }
+                | ApiCall::StreamExplain { .. }
+                | ApiCall::StreamTier { .. }
+                | ApiCall::TierList
+                | ApiCall::ConsumerInfo { .. }
+                | ApiCall::ConsumerExplain { .. }
+                | ApiCall::ConsumerNames { .. }
+                | ApiCall::ConsumerList { .. }
+        )
+    )
 }
 
 impl RequestQueue {

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use natterjack_cluster::LEVEL_WORKERS;
-use natterjack_jsapi::extensions::redrive::{
-    QUEUED, REDRIVE, Redrive, Redriven, Unblock, Unblocked, WAITING,
-};
+use natterjack_jsapi::extensions::redrive::{QUEUED, Redrive, Redriven, Unblock, Unblocked, WAITING};
 use natterjack_jsapi::{ApiError, errors, response};
 use tokio::time::timeout;
 
 use super::StreamApiRequest;
+use super::calls::DeadLetterCall;
 use crate::stream::task::StreamContext;
 use crate::time;
 
@@ -19,10 +18,15 @@ const COMMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl StreamApiRequest {
     /// Changes the consumer. Returns the response, and whether it must wait for the commit.
-    fn change_dead_letters(&self, cx: &mut StreamContext, id: u32) -> Result<(Vec<u8>, bool), ApiError> {
+    fn change_dead_letters(
+        &self,
+        cx: &mut StreamContext,
+        id: u32,
+        call: DeadLetterCall,
+    ) -> Result<(Vec<u8>, bool), ApiError> {
         cx.outbox.host.require_level(LEVEL_WORKERS)?;
         let mut out = Vec::new();
-        if self.request.suffix.starts_with(REDRIVE) {
+        if matches!(call, DeadLetterCall::Redrive) {
             let request: Redrive = self.request.parse("Redrive", true)?;
             let state = cx
                 .group
@@ -54,6 +58,7 @@ impl StreamApiRequest {
         self,
         cx: &mut StreamContext,
         name: &str,
+        call: DeadLetterCall,
         respond: impl FnOnce(Self, Vec<u8>) + Send + 'static,
     ) {
         let id = cx
@@ -66,7 +71,7 @@ impl StreamApiRequest {
                 .then_some(id)
                 .ok_or(errors::CLUSTER_NOT_AVAIL)
         });
-        match served.and_then(|id| Ok((id, self.change_dead_letters(cx, id)?))) {
+        match served.and_then(|id| Ok((id, self.change_dead_letters(cx, id, call)?))) {
             Ok((id, (response, true))) => {
                 let (reply, committed) = cx.outbox.commits.add();
                 cx.group.confirm_changes(id, &reply, &mut cx.outbox);

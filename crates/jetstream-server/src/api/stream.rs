@@ -157,10 +157,6 @@ impl ApiTask {
 
     pub(super) fn delete(&mut self, request: &Request, name: &str) {
         let kind = "stream_delete_response";
-        if !request.is_empty() {
-            self.respond_error(request, kind, &errors::NOT_EMPTY_REQUEST);
-            return;
-        }
         let Some(stream) = self.stream(name) else {
             self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
             return;

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
 use natterjack_jetstream::stream::config::tier::{check_complete, check_not_restoring};
-use natterjack_jsapi::extensions::tier::STREAM_TIER;
-use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
+use natterjack_jsapi::{ApiCall, ApiError, json, response};
 use natterjack_net::spawn::run_blocking;
 
-use super::calls::{STREAM_EXPLAIN, StreamCall};
+use super::calls::{ConsumerCall, StreamCall};
 use super::create_consumer::ConsumerCreation;
 use super::{Request, audit, encode_error};
 use crate::account::JsAccount;
@@ -27,8 +26,8 @@ pub(crate) enum ApiEvent {
         id: u32,
         info: Option<String>,
     },
-    /// The server of this consumer has not replied to CONSUMER.INFO.
-    LocalConsumerInfo(Box<StreamApiRequest>, String),
+    /// The server of this consumer has not replied to the forwarded call.
+    ForwardFailed(Box<StreamApiRequest>, String, ConsumerCall),
     /// Sends a response that other servers have contributed to.
     Respond(Box<StreamApiRequest>, Vec<u8>),
 }
@@ -41,8 +40,8 @@ impl ApiEvent {
             Self::CreateConsumer(creation) => creation.wait_for_turn(task),
             Self::ConsumerCreated { creation, id, info } => creation.respond(task, id, info),
             // The name may belong to another consumer by now.
-            Self::LocalConsumerInfo(request, name) => match request.check_consumer(&mut task.cx, &name) {
-                Ok(()) => request.respond_with_local_info(&mut task.cx, &name),
+            Self::ForwardFailed(request, name, call) => match request.check_consumer(&mut task.cx, &name) {
+                Ok(()) => request.answer_locally(&mut task.cx, &name, call),
                 Err(refusal) => request.refuse(&mut task.cx, refusal.into()),
             },
             Self::Respond(request, response) => request.respond(&mut task.cx, &[], &response),
@@ -56,6 +55,8 @@ pub(crate) struct StreamApiRequest {
     pub(super) request: Request,
     /// The type of the response.
     pub(super) kind: &'static str,
+    /// Whether an info response also explains what the stream refuses, or why the consumer delivers nothing.
+    pub(super) explains: bool,
 }
 
 impl StreamApiRequest {
@@ -63,7 +64,11 @@ impl StreamApiRequest {
         Self {
             account: Arc::clone(account),
             request: request.clone(),
-            kind: super::calls::response_kind(&request.suffix).unwrap_or_else(|| call.response()),
+            kind: call.response(),
+            explains: matches!(
+                call,
+                ApiCall::StreamExplain { .. } | ApiCall::ConsumerExplain { .. }
+            ),
         }
     }
 
@@ -77,17 +82,14 @@ impl StreamApiRequest {
         if let Err(error) = self.request.check_deadline(&self.account) {
             return self.refuse(&mut task.cx, error);
         }
-        // "Not found" would be wrong for what the restore has not reached.
-        if !matches!(
-            call,
-            StreamCall::Info | StreamCall::Purge | StreamCall::DeleteMessage
-        ) && let Err(error) = check_complete(task.cx.group.stream().config())
-        {
-            return self.refuse(&mut task.cx, error);
-        }
-        if matches!(call, StreamCall::Purge | StreamCall::DeleteMessage)
-            && let Err(error) = check_not_restoring(task.cx.group.stream().config())
-        {
+        let config = task.cx.group.stream().config();
+        let checked = match call {
+            StreamCall::Info => Ok(()),
+            StreamCall::Purge | StreamCall::Fill | StreamCall::DeleteMessage => check_not_restoring(config),
+            // "Not found" would be wrong for what the restore has not reached.
+            _ => check_complete(config),
+        };
+        if let Err(error) = checked {
             return self.refuse(&mut task.cx, error);
         }
         let is_slow = if call.is_quick() {
@@ -106,11 +108,9 @@ impl StreamApiRequest {
             return self.refuse(&mut task.cx, refusal.into());
         }
         let result = match call {
-            StreamCall::Info if self.request.suffix.starts_with(STREAM_EXPLAIN) => {
-                self.explain_stream(&mut task.cx)
-            }
+            StreamCall::Info if self.explains => self.explain_stream(&mut task.cx),
             StreamCall::Info => self.stream_info(&mut task.cx),
-            StreamCall::Purge if self.request.is_fill() => return self.fill(task),
+            StreamCall::Fill => return self.fill(task),
             StreamCall::Purge => return self.purge(task),
             StreamCall::GetMessage => return self.get_message(task),
             StreamCall::DeleteMessage => return self.delete_message(task),
@@ -118,7 +118,7 @@ impl StreamApiRequest {
             _ if task.cx.is_follower => return,
             StreamCall::ConsumerNames => self.consumer_names(&mut task.cx),
             StreamCall::ConsumerList => return self.consumer_list(&mut task.cx),
-            StreamCall::ConsumerInfo(name) => return self.route_consumer_info(&mut task.cx, name),
+            StreamCall::Consumer(name, call) => return self.route_consumer_call(&mut task.cx, name, call),
             StreamCall::DeleteConsumer(name) => return self.consumer_delete(task, &name),
             StreamCall::PauseConsumer(name) => return self.consumer_pause(task, &name),
             StreamCall::UnpinConsumer(name) => return self.route_consumer_unpin(&mut task.cx, &name),
@@ -130,9 +130,6 @@ impl StreamApiRequest {
     /// Answers an info or list call from the local replica of a stream that has lost its quorum.
     fn respond_from_replica(self, call: &StreamCall, cx: &mut StreamContext) {
         let result = match call {
-            StreamCall::Info if self.request.suffix.starts_with(STREAM_TIER) => {
-                Err(errors::CLUSTER_NOT_AVAIL)
-            }
             StreamCall::Info => self.stream_info(cx),
             _ => self.list_from_replica(cx),
         };

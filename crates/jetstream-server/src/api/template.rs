@@ -191,9 +191,6 @@ impl ApiTask {
 
     pub(super) fn template_info(&mut self, request: &Request, name: &str) {
         let kind = "stream_template_info_response";
-        if !request.is_empty() {
-            return self.respond_error(request, kind, &errors::NOT_EMPTY_REQUEST);
-        }
         let Some(template) = self.account.template(name) else {
             return self.respond_error(request, kind, &errors::STREAM_TEMPLATE_NOT_FOUND);
         };
@@ -204,7 +201,7 @@ impl ApiTask {
 
     pub(super) async fn template_delete(&mut self, request: &Request, name: &str) {
         let kind = "stream_template_delete_response";
-        match self.try_template_delete(request, name).await {
+        match self.try_template_delete(name).await {
             Ok(()) => {
                 let mut out = Vec::new();
                 response::success(&mut out, kind);
@@ -214,10 +211,7 @@ impl ApiTask {
         }
     }
 
-    async fn try_template_delete(&mut self, request: &Request, name: &str) -> Result<(), ApiError> {
-        if !request.is_empty() {
-            return Err(errors::NOT_EMPTY_REQUEST);
-        }
+    async fn try_template_delete(&mut self, name: &str) -> Result<(), ApiError> {
         if self.account.template(name).is_none() {
             return Err(errors::STREAM_TEMPLATE_NOT_FOUND);
         }

@@ -3,7 +3,7 @@
 /// Prefix of every API subject.
 pub const API_PREFIX: &str = "$JS.API.";
 
-/// An API call, with its arguments borrowed from the subject.
+/// An API call, with its arguments borrowed from the subject. Those from `StreamExplain` on are Natterjack's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(
     missing_docs,
@@ -117,6 +117,72 @@ pub enum ApiCall<'a> {
         stream: &'a str,
         subject: Option<&'a str>,
     },
+    /// The stream's info, with the publishes that it has refused.
+    StreamExplain {
+        stream: &'a str,
+    },
+    /// The state of the stream's tier.
+    StreamTier {
+        stream: &'a str,
+    },
+    /// Changes an [incoming stream](crate::extensions::incoming).
+    StreamFill {
+        stream: &'a str,
+    },
+    /// Delivers a dead letter to its consumer again.
+    StreamRedrive {
+        stream: &'a str,
+        consumer: &'a str,
+    },
+    /// The consumer's info, with the reasons why nothing is delivered.
+    ConsumerExplain {
+        stream: &'a str,
+        consumer: &'a str,
+    },
+    /// Skips the messages that block keys of an ordered consumer.
+    ConsumerUnblock {
+        stream: &'a str,
+        consumer: &'a str,
+    },
+    /// Lists the streams that a tier has saved.
+    TierList,
+    /// Restores streams from a tier.
+    TierRestore,
+}
+
+/// How a server handles an [`ApiCall`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CallSpec<'a> {
+    /// The `type` suffix of the response. Empty if the call is answered with messages.
+    pub response: &'static str,
+    /// What is required of the request's body before it is parsed.
+    pub body: BodyRule,
+    /// The server that answers in a cluster.
+    pub responder: Responder<'a>,
+}
+
+/// Whether a request has a body. An object without fields counts as none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BodyRule {
+    /// A body is refused with error 10038.
+    Empty,
+    /// A missing body is refused with error 10003.
+    Required,
+    /// The call's parser decides.
+    Any,
+}
+
+/// The server of a cluster that answers a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Responder<'a> {
+    /// The leader of the meta group.
+    MetaLeader,
+    /// The leader of this stream, or the meta leader if there is no such stream.
+    StreamLeader(&'a str),
+    /// The consumer or the replica that subscribes to the call's subject.
+    Subscriber,
+    /// Only a standalone server answers.
+    Nobody,
 }
 
 impl<'a> ApiCall<'a> {
@@ -128,6 +194,8 @@ impl<'a> ApiCall<'a> {
             "INFO" if tail.is_empty() => Some(Self::Info),
             "STREAM" => Self::stream(tail),
             "CONSUMER" => Self::consumer(tail),
+            "TIER" if tail == "LIST" => Some(Self::TierList),
+            "TIER" if tail == "RESTORE" => Some(Self::TierRestore),
             "DIRECT" => {
                 let tail = tail.strip_prefix("GET.")?;
                 let (stream, subject) = match tail.split_once('.') {
@@ -162,6 +230,10 @@ impl<'a> ApiCall<'a> {
             ["TEMPLATE", "CREATE", template] => Self::TemplateCreate { template },
             ["TEMPLATE", "INFO", template] => Self::TemplateInfo { template },
             ["TEMPLATE", "DELETE", template] => Self::TemplateDelete { template },
+            ["EXPLAIN", stream] => Self::StreamExplain { stream },
+            ["TIER", stream] => Self::StreamTier { stream },
+            ["FILL", stream] => Self::StreamFill { stream },
+            ["REDRIVE", stream, consumer] => Self::StreamRedrive { stream, consumer },
             _ => return None,
         })
     }
@@ -181,8 +253,7 @@ impl<'a> ApiCall<'a> {
             ["DURABLE", "CREATE", stream, consumer] => Self::ConsumerDurableCreate { stream, consumer },
             ["NAMES", stream] => Self::ConsumerNames { stream },
             ["LIST", stream] => Self::ConsumerList { stream },
-            // `EXPLAIN` is a Natterjack extension: the info, plus the reasons why nothing is delivered.
-            ["INFO" | "EXPLAIN", stream, consumer] => Self::ConsumerInfo { stream, consumer },
+            ["INFO", stream, consumer] => Self::ConsumerInfo { stream, consumer },
             ["DELETE", stream, consumer] => Self::ConsumerDelete { stream, consumer },
             ["PAUSE", stream, consumer] => Self::ConsumerPause { stream, consumer },
             ["UNPIN", stream, consumer] => Self::ConsumerUnpin { stream, consumer },
@@ -191,46 +262,92 @@ impl<'a> ApiCall<'a> {
             ["PEER", "REMOVE", stream, consumer] => Self::ConsumerPeerRemove { stream, consumer },
             ["PEER", "EVACUATE", stream, consumer] => Self::ConsumerPeerEvacuate { stream, consumer },
             ["MSG", "NEXT", stream, consumer] => Self::MsgNext { stream, consumer },
+            ["EXPLAIN", stream, consumer] => Self::ConsumerExplain { stream, consumer },
+            ["UNBLOCK", stream, consumer] => Self::ConsumerUnblock { stream, consumer },
             _ => return None,
         })
+    }
+
+    /// Its response type, its body rule and the server that answers it.
+    #[must_use]
+    pub const fn spec(&self) -> CallSpec<'a> {
+        use BodyRule::{Any, Empty, Required};
+        use Responder::{MetaLeader, Nobody, StreamLeader, Subscriber};
+        let (response, body, responder) = match *self {
+            Self::Info => ("account_info_response", Any, MetaLeader),
+            Self::StreamCreate { .. } => ("stream_create_response", Any, MetaLeader),
+            Self::StreamUpdate { .. } => ("stream_update_response", Any, MetaLeader),
+            Self::StreamNames => ("stream_names_response", Any, MetaLeader),
+            Self::StreamList => ("stream_list_response", Any, MetaLeader),
+            Self::StreamInfo { stream } | Self::StreamExplain { stream } => {
+                ("stream_info_response", Any, StreamLeader(stream))
+            }
+            Self::StreamDelete { .. } => ("stream_delete_response", Empty, MetaLeader),
+            Self::StreamPurge { stream } => ("stream_purge_response", Any, StreamLeader(stream)),
+            Self::StreamMsgGet { stream } => ("stream_msg_get_response", Required, StreamLeader(stream)),
+            Self::StreamMsgDelete { stream } => {
+                ("stream_msg_delete_response", Required, StreamLeader(stream))
+            }
+            Self::StreamSnapshot { stream } => ("stream_snapshot_response", Required, StreamLeader(stream)),
+            Self::StreamRestore { .. } => ("stream_restore_response", Required, MetaLeader),
+            Self::StreamPeerRemove { .. } => ("stream_remove_peer_response", Any, MetaLeader),
+            Self::StreamPeerEvacuate { .. } => ("stream_evacuate_peer_response", Any, MetaLeader),
+            Self::StreamCancelMove { .. } => ("stream_cancel_move_response", Any, MetaLeader),
+            Self::StreamLeaderStepDown { stream } => {
+                ("stream_leader_stepdown_response", Any, StreamLeader(stream))
+            }
+            Self::TemplateCreate { .. } => ("stream_template_create_response", Any, Nobody),
+            Self::TemplateInfo { .. } => ("stream_template_info_response", Empty, Nobody),
+            Self::TemplateDelete { .. } => ("stream_template_delete_response", Empty, Nobody),
+            Self::TemplateNames => ("stream_template_names_response", Any, Nobody),
+            Self::ConsumerCreate { stream, .. } | Self::ConsumerDurableCreate { stream, .. } => {
+                ("consumer_create_response", Any, StreamLeader(stream))
+            }
+            Self::ConsumerNames { stream } => ("consumer_names_response", Any, StreamLeader(stream)),
+            Self::ConsumerList { stream } => ("consumer_list_response", Any, StreamLeader(stream)),
+            Self::ConsumerInfo { stream, .. } | Self::ConsumerExplain { stream, .. } => {
+                ("consumer_info_response", Empty, StreamLeader(stream))
+            }
+            Self::ConsumerDelete { stream, .. } => ("consumer_delete_response", Empty, StreamLeader(stream)),
+            Self::ConsumerPause { stream, .. } => ("consumer_pause_response", Any, StreamLeader(stream)),
+            Self::ConsumerUnpin { stream, .. } => ("consumer_unpin_response", Any, StreamLeader(stream)),
+            Self::ConsumerReset { stream, .. } => ("consumer_reset_response", Any, StreamLeader(stream)),
+            Self::ConsumerLeaderStepDown { stream, .. } => {
+                ("consumer_leader_stepdown_response", Any, StreamLeader(stream))
+            }
+            Self::ConsumerPeerRemove { stream, .. } => {
+                ("consumer_remove_peer_response", Any, StreamLeader(stream))
+            }
+            Self::ConsumerPeerEvacuate { stream, .. } => {
+                ("consumer_evacuate_peer_response", Any, StreamLeader(stream))
+            }
+            Self::MsgNext { .. } | Self::DirectGet { .. } => ("", Any, Subscriber),
+            Self::StreamTier { stream } => ("stream_tier_response", Any, StreamLeader(stream)),
+            Self::StreamFill { stream } => ("stream_fill_response", Any, StreamLeader(stream)),
+            Self::StreamRedrive { stream, .. } => ("stream_redrive_response", Any, StreamLeader(stream)),
+            Self::ConsumerUnblock { stream, .. } => ("consumer_unblock_response", Any, StreamLeader(stream)),
+            Self::TierList => ("tier_list_response", Required, MetaLeader),
+            Self::TierRestore => ("tier_restore_response", Required, MetaLeader),
+        };
+        CallSpec {
+            response,
+            body,
+            responder,
+        }
     }
 
     /// The `type` suffix of its response.
     #[must_use]
     pub const fn response(&self) -> &'static str {
-        match self {
-            Self::Info => "account_info_response",
-            Self::StreamCreate { .. } => "stream_create_response",
-            Self::StreamUpdate { .. } => "stream_update_response",
-            Self::StreamNames => "stream_names_response",
-            Self::StreamList => "stream_list_response",
-            Self::StreamInfo { .. } => "stream_info_response",
-            Self::StreamDelete { .. } => "stream_delete_response",
-            Self::StreamPurge { .. } => "stream_purge_response",
-            Self::StreamMsgGet { .. } => "stream_msg_get_response",
-            Self::StreamMsgDelete { .. } => "stream_msg_delete_response",
-            Self::StreamSnapshot { .. } => "stream_snapshot_response",
-            Self::StreamRestore { .. } => "stream_restore_response",
-            Self::StreamPeerRemove { .. } => "stream_remove_peer_response",
-            Self::StreamPeerEvacuate { .. } => "stream_evacuate_peer_response",
-            Self::StreamCancelMove { .. } => "stream_cancel_move_response",
-            Self::StreamLeaderStepDown { .. } => "stream_leader_stepdown_response",
-            Self::TemplateCreate { .. } => "stream_template_create_response",
-            Self::TemplateInfo { .. } => "stream_template_info_response",
-            Self::TemplateDelete { .. } => "stream_template_delete_response",
-            Self::TemplateNames => "stream_template_names_response",
-            Self::ConsumerCreate { .. } | Self::ConsumerDurableCreate { .. } => "consumer_create_response",
-            Self::ConsumerNames { .. } => "consumer_names_response",
-            Self::ConsumerList { .. } => "consumer_list_response",
-            Self::ConsumerInfo { .. } => "consumer_info_response",
-            Self::ConsumerDelete { .. } => "consumer_delete_response",
-            Self::ConsumerPause { .. } => "consumer_pause_response",
-            Self::ConsumerUnpin { .. } => "consumer_unpin_response",
-            Self::ConsumerReset { .. } => "consumer_reset_response",
-            Self::ConsumerLeaderStepDown { .. } => "consumer_leader_stepdown_response",
-            Self::ConsumerPeerRemove { .. } => "consumer_remove_peer_response",
-            Self::ConsumerPeerEvacuate { .. } => "consumer_evacuate_peer_response",
-            Self::MsgNext { .. } | Self::DirectGet { .. } => "",
+        self.spec().response
+    }
+
+    /// The stream whose leader answers it.
+    #[must_use]
+    pub const fn responsible_stream(&self) -> Option<&'a str> {
+        match self.spec().responder {
+            Responder::StreamLeader(stream) => Some(stream),
+            Responder::MetaLeader | Responder::Subscriber | Responder::Nobody => None,
         }
     }
 }
@@ -368,8 +485,39 @@ mod tests {
             "CONSUMER.INFO.S",
             "INFO.x",
             "DIRECT.GET",
+            "TIER",
+            "TIER.LIST.x",
+            "STREAM.FILL.a.b",
+            "STREAM.REDRIVE.S",
         ] {
             assert_eq!(ApiCall::parse(none), None, "{none}");
+        }
+    }
+
+    #[test]
+    fn extensions_have_their_own_response_and_responder() {
+        use BodyRule::{Any, Empty, Required};
+        let (meta, leader) = (Responder::MetaLeader, Responder::StreamLeader("S"));
+        for (subject, response, body, responder) in [
+            ("STREAM.EXPLAIN.S", "stream_info_response", Any, leader),
+            ("STREAM.TIER.S", "stream_tier_response", Any, leader),
+            ("STREAM.FILL.S", "stream_fill_response", Any, leader),
+            ("STREAM.REDRIVE.S.c", "stream_redrive_response", Any, leader),
+            ("CONSUMER.EXPLAIN.S.c", "consumer_info_response", Empty, leader),
+            ("CONSUMER.UNBLOCK.S.c", "consumer_unblock_response", Any, leader),
+            ("TIER.LIST", "tier_list_response", Required, meta),
+            ("TIER.RESTORE", "tier_restore_response", Required, meta),
+        ] {
+            let expected = CallSpec {
+                response,
+                body,
+                responder,
+            };
+            assert_eq!(
+                ApiCall::parse(subject).map(|call| call.spec()),
+                Some(expected),
+                "{subject}"
+            );
         }
     }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_cluster::api::{GroupStatus, Role, responsible_stream, role};
-use natterjack_jsapi::{ApiCall, errors};
+use natterjack_cluster::api::{GroupStatus, Role, role};
+use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::clustered::PendingResponse;
 use crate::api::calls::StreamCall;
@@ -28,6 +28,17 @@ fn respond_after_delay(node: &ClusterNode, respond: impl FnOnce() + Send + 'stat
 }
 
 impl ApiTask {
+    fn refuse_after_delay(
+        &self,
+        node: &Arc<ClusterNode>,
+        request: &Request,
+        call: &ApiCall<'_>,
+        error: ApiError,
+    ) {
+        let pending = PendingResponse::new(&self.account, node, request, call.response());
+        respond_after_delay(node, move || pending.respond_error(&error));
+    }
+
     /// Returns the cluster node if this server is responsible for a call. Otherwise defers or ignores the call, or
     /// responds in place of a missing leader.
     pub(crate) fn take_cluster_role(
@@ -38,7 +49,8 @@ impl ApiTask {
         // Until the meta state is read, the responsible server is unknown.
         let node = Arc::clone(self.account.jetstream.cluster_node()?);
         let account = &self.account.account.name;
-        let assigned = responsible_stream(call)
+        let assigned = call
+            .responsible_stream()
             .and_then(|name| node.meta.read(|registry| registry.stream(account, name).cloned()));
         let group_id = assigned.as_ref().map_or(0, |assigned| assigned.group);
         let replica = node.local_replicas.get(group_id);
@@ -52,8 +64,7 @@ impl ApiTask {
             }
             // Its peers may have later messages, so it answers nothing from its own state.
             if !members.iter().any(|id| node.peers.claims_lead(*id, group_id)) {
-                let pending = PendingResponse::new(&self.account, &node, request, call.response());
-                respond_after_delay(&node, move || pending.respond_error(&error));
+                self.refuse_after_delay(&node, request, call, error);
             }
             return None;
         }
@@ -81,13 +92,11 @@ impl ApiTask {
             Role::Answer => return Some(node),
             Role::Silent => self.defer(&node, request, call),
             Role::Refuse(error) => {
-                let pending = PendingResponse::new(&self.account, &node, request, call.response());
-                respond_after_delay(&node, move || pending.respond_error(&error));
+                self.refuse_after_delay(&node, request, call, error);
             }
             // Without the stream's leader, the owner of a consumer is not known for certain.
             Role::ListConsumerNames | Role::DeleteConsumer(_) if request.rights.has_grants() => {
-                let pending = PendingResponse::new(&self.account, &node, request, call.response());
-                respond_after_delay(&node, move || pending.respond_error(&errors::STREAM_OFFLINE));
+                self.refuse_after_delay(&node, request, call, errors::STREAM_OFFLINE);
             }
             Role::ListConsumerNames => {
                 let pending = PendingResponse::new(&self.account, &node, request, call.response());

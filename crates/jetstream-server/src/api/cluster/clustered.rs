@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::api::list::{STREAMS_MAX, page};
-use crate::api::stream::{settings, tier};
+use crate::api::stream::settings;
 use crate::api::{ApiTask, Request, audit, consumer, encode_error};
 use crate::consumer_settings::check_notation;
 use crate::meta::{StreamChange, requests};
@@ -60,7 +60,7 @@ impl PendingResponse {
             account: Arc::clone(account),
             node: Arc::clone(node),
             request: request.clone(),
-            kind: tier::response_kind(&request.suffix).unwrap_or(kind),
+            kind,
         }
     }
 
@@ -431,9 +431,6 @@ impl ApiTask {
     }
 
     async fn delete_clustered(&mut self, pending: PendingResponse, name: &str) -> Result<(), ApiError> {
-        if !pending.request.is_empty() {
-            return Err(errors::NOT_EMPTY_REQUEST);
-        }
         let assigned = self.assignment(&pending.node, name)?;
         let entry = Entry::Delete {
             group: assigned.group,

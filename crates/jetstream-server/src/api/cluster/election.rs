@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use natterjack_cluster::api::{is_for_meta_leader, is_unsupported, responsible_stream};
+use natterjack_jsapi::subjects::Responder;
 use natterjack_jsapi::{ApiCall, errors};
 use natterjack_net::clock;
 use natterjack_raft::member::Status;
@@ -37,17 +37,17 @@ impl ApiTask {
     /// Returns the group responsible for `call`, if this server is a member of it and knows of no live leader.
     fn electing(&self, node: &ClusterNode, call: &ApiCall<'_>) -> Option<Electing> {
         // The new leader must not repeat the step-down that caused the election.
-        if is_unsupported(call) || is_step_down(call) || node.peers.is_removed() {
+        if is_step_down(call) || node.peers.is_removed() {
             return None;
         }
         let lacks_leader = |status: Status| {
             let is_other = |id| id != node.peers.me() && node.peers.is_online(id);
             !status.leader.is_some_and(is_other)
         };
-        let stream = if is_for_meta_leader(call) {
-            None
-        } else {
-            Some(responsible_stream(call)?)
+        let stream = match call.spec().responder {
+            Responder::MetaLeader => None,
+            Responder::StreamLeader(stream) => Some(stream),
+            Responder::Subscriber | Responder::Nobody => return None,
         };
         let account = &self.account.account.name;
         let group = stream.and_then(|name| {
@@ -84,7 +84,7 @@ impl ApiTask {
             return;
         };
         for (request, deadline_ns) in std::mem::take(&mut self.deferred) {
-            let Some(call) = crate::api::calls::parse_call(&request.suffix) else {
+            let Some(call) = request.call() else {
                 continue;
             };
             match self.electing(&node, &call) {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use natterjack_jsapi::response::{self, Page};
-use natterjack_jsapi::{ApiCall, json, versioning};
+use natterjack_jsapi::{json, versioning};
 use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
-use crate::api::calls::{parse_call, response_kind};
+use crate::api::calls::{ConsumerCall, StreamCall};
 use crate::api::stream_request::ApiEvent;
 use crate::api::{Request, StreamApiRequest, audit};
 use crate::meta::{ConsumerRequest, requests};
@@ -34,33 +34,25 @@ pub(crate) fn handle_forwarded(
     body: Vec<u8>,
     reply: Reply<Option<String>>,
 ) {
+    let forwarded = Request::forwarded(suffix, body);
     let Some(call) = cx
         .group
         .consumers()
         .lookup(consumer)
-        .and_then(|_| parse_call(&suffix))
+        .and_then(|_| forwarded.call())
     else {
         return reply.send(None);
     };
-    let own_kind = response_kind(&suffix);
-    let (kind, is_unpin) = (
-        own_kind.unwrap_or_else(|| call.response()),
-        matches!(call, ApiCall::ConsumerUnpin { .. }),
-    );
-    let request = StreamApiRequest {
-        account: Arc::clone(account),
-        request: Request::forwarded(suffix, body),
-        kind,
-    };
-    if own_kind.is_some() {
-        return request.handle_dead_letter_call(cx, consumer, |_, response| {
-            reply.send(String::from_utf8(response).ok())
-        });
-    }
-    let result = if is_unpin {
-        request.consumer_unpin(cx, consumer)
-    } else {
-        request.consumer_info(cx, consumer)
+    let request = StreamApiRequest::new(account, &forwarded, &call);
+    let result = match StreamCall::new(&call) {
+        Some(StreamCall::Consumer(_, ConsumerCall::Info)) => request.consumer_info(cx, consumer),
+        Some(StreamCall::Consumer(_, ConsumerCall::DeadLetters(call))) => {
+            return request.handle_dead_letter_call(cx, consumer, call, |_, response| {
+                reply.send(String::from_utf8(response).ok());
+            });
+        }
+        Some(StreamCall::UnpinConsumer(_)) => request.consumer_unpin(cx, consumer),
+        _ => return reply.send(None),
     };
     let out = result.unwrap_or_else(|error| {
         audit::count_error(account);
@@ -136,29 +128,29 @@ impl Forward {
 }
 
 impl StreamApiRequest {
-    /// Handles CONSUMER.INFO, locally or by forwarding it.
-    pub(crate) fn route_consumer_info(self, cx: &mut StreamContext, name: String) {
+    /// Handles `call` about the consumer `name`, locally or by forwarding it.
+    pub(crate) fn route_consumer_call(self, cx: &mut StreamContext, name: String, call: ConsumerCall) {
         let id = cx.group.consumers().lookup(&name);
         if let Some(error) = id.and_then(|id| consumer_quorum_error(cx, id)) {
             return self.finish(cx, Err(error));
         }
         let Some(forward) = id.and_then(|id| Forward::new(cx, &self, id)) else {
-            return self.respond_with_local_info(cx, &name);
+            return self.answer_locally(cx, &name, call);
         };
         let (stream, request) = (Arc::clone(&cx.stream), Box::new(self));
         tokio::spawn(async move {
             let event = match forward.send().await {
                 Some(info) => ApiEvent::Respond(request, info.into_bytes()),
-                None => ApiEvent::LocalConsumerInfo(request, name),
+                None => ApiEvent::ForwardFailed(request, name, call),
             };
             stream.send(event);
         });
     }
 
-    pub(crate) fn respond_with_local_info(self, cx: &mut StreamContext, name: &str) {
-        if response_kind(&self.request.suffix).is_some() {
+    pub(crate) fn answer_locally(self, cx: &mut StreamContext, name: &str, call: ConsumerCall) {
+        if let ConsumerCall::DeadLetters(call) = call {
             let stream = Arc::clone(&cx.stream);
-            return self.handle_dead_letter_call(cx, name, move |request, response| {
+            return self.handle_dead_letter_call(cx, name, call, move |request, response| {
                 stream.send(ApiEvent::Respond(Box::new(request), response))
             });
         }

@@ -11,10 +11,9 @@ use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_cluster::assignment::moves::evacuate;
 use natterjack_cluster::membership::remove_server;
 use natterjack_jetstream::Effects as _;
-use natterjack_jsapi::extensions::tier::{TIER_LIST, TIER_RESTORE};
 use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::subjects::API_PREFIX;
-use natterjack_jsapi::{ApiError, errors, headers, json, response};
+use natterjack_jsapi::{ApiCall, ApiError, errors, headers, json, response};
 use natterjack_net::mailbox::{Mailbox, MailboxQueue};
 use natterjack_net::panics::catch_async;
 use natterjack_net::spawn::spawn_critical;
@@ -22,6 +21,7 @@ use natterjack_proto::headers::Headers;
 
 use super::moves::MoveCall;
 use crate::JetStream;
+use crate::api::calls::check_body;
 use crate::api::stream::tier;
 use crate::api::{Request, audit};
 use crate::meta::rescued;
@@ -176,10 +176,12 @@ impl SystemApiTask {
             if !request.has_headers {
                 self.purge(request, name).await;
             }
-        } else if [TIER_LIST, TIER_RESTORE].contains(&request.suffix.as_str()) {
+        } else if let Some(call @ (ApiCall::TierList | ApiCall::TierRestore)) =
+            ApiCall::parse(&request.suffix)
+        {
             // A request on behalf of another account must not get the system account's rights.
             if !request.is_forwarded {
-                self.spawn_tier_call(request);
+                self.spawn_tier_call(request, &call);
             }
         } else if !request.is_forwarded
             && !CLUSTER_CALLS.contains(&request.suffix.as_str())
@@ -287,9 +289,11 @@ impl SystemApiTask {
     }
 
     /// Lists or restores the streams of all accounts in a separate task.
-    fn spawn_tier_call(&mut self, request: &SystemRequest) {
-        let kind = tier::response_kind(&request.suffix).unwrap_or_default();
-        let work = match tier::tier_call(&self.jetstream, None, &request.to_api_request(), kind) {
+    fn spawn_tier_call(&mut self, request: &SystemRequest, call: &ApiCall<'_>) {
+        let (api_request, kind) = (request.to_api_request(), call.response());
+        let admitted = check_body(&api_request, call)
+            .and_then(|()| tier::tier_call(&self.jetstream, None, &api_request, call));
+        let work = match admitted {
             Ok(work) => work,
             Err(error) => return self.respond_error(request, audit::EMPTY_CLIENT, kind, &error),
         };

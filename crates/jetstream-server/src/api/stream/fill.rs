@@ -1,5 +1,4 @@
-//! STREAM.FILL, which changes an [incoming stream](natterjack_jsapi::extensions::incoming). It reaches the stream's
-//! leader as STREAM.PURGE does.
+//! STREAM.FILL, which changes an [incoming stream](natterjack_jsapi::extensions::incoming).
 
 use natterjack_broker::login::limits::max_payload;
 use natterjack_jetstream::{FillWait, Outcome};

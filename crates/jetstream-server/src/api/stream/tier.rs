@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use natterjack_jsapi::extensions::tier::{
-    ListRequest, RestoreRequest, STREAM_TIER, SavedStreams, TIER, TIER_LIST, TIER_RESTORE, TierRequest,
+    ListRequest, RestoreRequest, SavedStreams, TIER, TIER_LIST, TIER_RESTORE, TierRequest,
 };
-use natterjack_jsapi::{ApiError, errors, response};
+use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::panics::catch_async;
 use tokio::sync::oneshot;
 
@@ -49,27 +49,16 @@ impl JsAccount {
     }
 }
 
-/// The type of the response, if `suffix` is a call about tiers.
-pub(in crate::api) fn response_kind(suffix: &str) -> Option<&'static str> {
-    match suffix {
-        TIER_LIST => Some("tier_list_response"),
-        TIER_RESTORE => Some("tier_restore_response"),
-        _ => suffix.starts_with(STREAM_TIER).then_some("stream_tier_response"),
-    }
-}
-
 /// Admits TIER.LIST or TIER.RESTORE from `account`, or else from the system account.
 pub(in crate::api) fn tier_call(
     jetstream: &Arc<JetStream>,
     account: Option<&str>,
     request: &Request,
-    kind: &'static str,
+    call: &ApiCall<'_>,
 ) -> Result<Response, ApiError> {
-    if request.is_empty() {
-        return Err(errors::BAD_REQUEST);
-    }
+    let kind = call.response();
     // Always strict: a misspelt field would restore every stream.
-    let (call, params) = if request.suffix == TIER_LIST {
+    let (call, params) = if *call == ApiCall::TierList {
         let mut params = RestoreRequest::default();
         params.tier = request.parse::<ListRequest>("TierListRequest", true)?.tier;
         (TIER_LIST, params)
@@ -115,19 +104,13 @@ impl ApiTask {
         Ok(status(stream, params, kind).boxed())
     }
 
-    /// Handles a call about tiers, and returns `false` for other calls. `stream` is that of STREAM.TIER.
-    pub(in crate::api) fn handle_tier_call(&mut self, request: &Request, stream: Option<&str>) -> bool {
-        let kind = response_kind(&request.suffix);
-        kind.inspect(|kind| self.start_tier_call(request, stream, kind))
-            .is_some()
-    }
-
-    fn start_tier_call(&mut self, request: &Request, stream: Option<&str>, kind: &'static str) {
+    pub(in crate::api) fn start_tier_call(&mut self, request: &Request, call: &ApiCall<'_>) {
+        let (stream, kind) = (call.responsible_stream(), call.response());
         let (account, mut request) = (Arc::clone(&self.account), request.clone());
         let admitted = if let Some(name) = stream {
             self.stream_tier(&request, name, kind)
         } else {
-            tier_call(&account.jetstream, Some(&account.account.name), &request, kind)
+            tier_call(&account.jetstream, Some(&account.account.name), &request, call)
         };
         let work = match admitted {
             Ok(work) => work,

@@ -4,6 +4,7 @@
 //!   and its output leaves through an `Outbox`.
 //! - Each account has one task that handles its `$JS.API` requests (`api`).
 //! - The catalog (`storage::catalog`) durably lists the streams and replicas stored on this server.
+//! - Streams are created, updated and deleted through `directory`, which is that catalog or the cluster's meta state.
 //! - In a cluster, the [`MetaGroup`] holds the stream assignments, and the reconciler of `natterjack-cluster` opens and
 //!   closes local replicas to match them. It acts on the [`ClusterNode`] (`reconcile`), which also hands out a type for
 //!   each job in `meta`.
@@ -24,6 +25,7 @@ mod account;
 mod api;
 mod backup;
 mod consumer_settings;
+mod directory;
 mod host;
 mod instance;
 mod meta;

@@ -6,26 +6,25 @@ use natterjack_jsapi::{ApiCall, errors};
 
 use super::calls::{check_before_api_level, check_body, is_clustered_only, is_step_down};
 use super::{ApiTask, Request};
-use crate::reconcile::node::ClusterNode;
-
-/// How this server handles a call that it is responsible for.
-pub(super) enum Mode {
-    Standalone,
-    Clustered(Arc<ClusterNode>),
-}
+use crate::directory::{MetaDirectory, StreamDirectory};
 
 impl ApiTask {
-    /// Decides whether this server handles `call`. If not, it has rejected, deferred or ignored the call, or responds
-    /// in place of a missing leader.
-    pub(super) fn take_responsibility(&mut self, request: &Request, call: &ApiCall<'_>) -> Option<Mode> {
+    /// Returns the account's streams if this server handles `call`. If not, it has rejected, deferred or ignored the
+    /// call, or responds in place of a missing leader.
+    pub(super) fn take_responsibility(
+        &mut self,
+        request: &Request,
+        call: &ApiCall<'_>,
+    ) -> Option<StreamDirectory> {
         if self.account.jetstream.is_clustered() {
-            return self.take_cluster_role(request, call).map(Mode::Clustered);
+            let node = self.take_cluster_role(request, call)?;
+            return Some(StreamDirectory::Meta(MetaDirectory::new(&self.account, &node)));
         }
         if is_clustered_only(call) {
             self.respond_error(request, call.response(), &errors::CLUSTER_REQUIRED);
             return None;
         }
-        Some(Mode::Standalone)
+        Some(StreamDirectory::Catalog(Arc::clone(&self.account)))
     }
 
     /// Rejects a call that has waited too long, needs a higher API level, whose account has no JetStream, or that

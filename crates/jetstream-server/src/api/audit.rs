@@ -17,6 +17,7 @@ use natterjack_subject::names::nuid;
 pub(super) use self::changes::Change;
 use super::{Request, StreamApiRequest};
 use crate::account::JsAccount;
+use crate::directory::Action;
 use crate::stream::outbox::Outbox;
 
 const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
@@ -112,14 +113,13 @@ pub(super) fn publish(
     outbox.publish(AUDIT_SUBJECT.as_bytes(), Some(b""), &[], &json);
 }
 
-/// Publishes a stream action advisory. `verb` goes into the subject, `action` into the body.
-pub(super) fn stream_action(
-    outbox: &mut Outbox,
-    account: &JsAccount,
-    stream: &str,
-    verb: &str,
-    action: &str,
-) {
+/// Publishes a stream action advisory.
+pub(super) fn stream_action(outbox: &mut Outbox, account: &JsAccount, stream: &str, action: Action) {
+    let (verb, action) = match action {
+        Action::Create => ("CREATED", "create"),
+        Action::Update => ("UPDATED", "modify"),
+        Action::Delete => ("DELETED", "delete"),
+    };
     let subject = format!("{ADVISORY_PREFIX}STREAM.{verb}.{stream}");
     if !outbox.wants_advisory(subject.as_bytes()) {
         return;

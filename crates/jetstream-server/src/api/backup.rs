@@ -1,6 +1,5 @@
 //! STREAM.SNAPSHOT and STREAM.RESTORE: validates the request, and spawns a task for the transfer.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use natterjack_jsapi::request::{self, Snapshot};
@@ -11,9 +10,9 @@ use natterjack_subject::routable::Routable;
 
 use super::{ApiTask, Request, audit};
 use crate::backup::admission::{Restore, check_config};
-use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
 use crate::backup::{self, SnapshotOptions};
+use crate::directory::Action;
 use crate::stream::requests::ArchiveRequest;
 
 /// Clamps a requested size in bytes; 0 selects the default.
@@ -100,19 +99,6 @@ impl ApiTask {
     }
 }
 
-/// Restores the complete archive in `path`, and returns the API response.
-async fn unpack(restore: &Arc<Restore>, path: PathBuf) -> Result<Vec<u8>, ApiError> {
-    let _turn = restore.shared.unpacking.acquire().await;
-    let account = &restore.account;
-    if let Some(node) = account.jetstream.cluster_node() {
-        return ClusterRestore { node, account }.run(path, restore).await;
-    }
-    let info = restore::restore_standalone(restore, path).await?;
-    let mut out = Vec::new();
-    response::record(&mut out, "stream_create_response", &info);
-    Ok(out)
-}
-
 /// Receives the chunks, restores the stream, and sends the result to the last chunk's reply subject. Sends nothing if
 /// the chunks stop arriving.
 async fn receive_and_restore(
@@ -125,7 +111,7 @@ async fn receive_and_restore(
         return receiver.close(account);
     };
     let result = match received.path {
-        Ok(path) => unpack(&restore, path).await,
+        Ok(path) => restore::unpack(&restore, path).await,
         Err(error) => Err(error),
     };
     // The client may try again as soon as it has the response.
@@ -139,7 +125,7 @@ async fn receive_and_restore(
     }
     let mut outbox = account.outbox();
     if result.is_ok() {
-        audit::stream_action(&mut outbox, account, &name, "CREATED", "create");
+        audit::stream_action(&mut outbox, account, &name, Action::Create);
     }
     let out = result.unwrap_or_else(|error| {
         let mut out = Vec::new();

@@ -1,13 +1,15 @@
-//! STREAM.NAMES and STREAM.LIST on a standalone server, and paging for all lists.
+//! STREAM.NAMES, STREAM.LIST on a standalone server, and paging for all lists.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use natterjack_jsapi::request::StreamList;
 use natterjack_jsapi::response::{self, Page};
+use natterjack_jsapi::stream::StreamConfig;
 use natterjack_subject::collides;
 
 use super::{ApiTask, Request};
+use crate::directory::StreamDirectory;
 use crate::stream::Stream;
 use crate::stream::task::reads::{Consistency, Read};
 
@@ -29,53 +31,26 @@ pub(super) fn page<T: Clone>(all: &[T], offset: i64, limit: u64) -> (Page, Vec<T
     (Page { total, offset, limit }, items)
 }
 
+/// Whether the list that `request` asks for with `params` includes the stream `config`.
+pub(super) fn is_listed(request: &Request, params: &StreamList, config: &StreamConfig) -> bool {
+    let subject = params.subject.as_bytes();
+    let is_match = |own: &String| collides(own.as_bytes(), subject);
+    request.rights.sees_stream(&config.name) && (subject.is_empty() || config.subjects.iter().any(is_match))
+}
+
 impl ApiTask {
-    fn matching_streams(&self, request: &Request, params: &StreamList) -> Vec<Arc<Stream>> {
-        let subject = params.subject.as_bytes();
-        let is_match = |s: &Arc<Stream>| {
-            subject.is_empty()
-                || s.config()
-                    .subjects
-                    .iter()
-                    .any(|stream_subject| collides(stream_subject.as_bytes(), subject))
-        };
-        let streams = self.account.streams().into_iter();
-        streams
-            .filter(|s| request.rights.sees_stream(&s.name) && is_match(s))
-            .collect()
-    }
-
-    pub(super) fn parse_list(&mut self, request: &Request, kind: &str) -> Option<StreamList> {
-        let go_type = if kind == "stream_list_response" {
-            "JSApiStreamListRequest"
-        } else {
-            "JSApiStreamNamesRequest"
-        };
-        match request.parse(go_type, self.account.is_strict()) {
-            Ok(params) => Some(params),
-            Err(error) => {
-                self.respond_error(request, kind, &error);
-                None
-            }
-        }
-    }
-
-    pub(super) fn stream_names(&mut self, request: &Request) {
+    pub(super) fn stream_names(&mut self, directory: &StreamDirectory, request: &Request) {
         let kind = "stream_names_response";
-        let Some(params) = self.parse_list(request, kind) else {
-            return;
+        let params: StreamList = match request.parse("JSApiStreamNamesRequest", self.account.is_strict()) {
+            Ok(params) => params,
+            Err(error) => return self.respond_error(request, kind, &error),
         };
-        let all: Vec<String> = self
-            .matching_streams(request, &params)
+        let streams = directory.list(|config| is_listed(request, &params, config));
+        let all: Vec<String> = streams
             .iter()
-            .map(|s| s.name.clone())
+            .map(|stream| stream.config().name.clone())
             .collect();
-        self.respond_names(request, kind, &all, params.offset);
-    }
-
-    /// Responds with a page of stream names.
-    pub(super) fn respond_names(&mut self, request: &Request, kind: &str, all: &[String], offset: i64) {
-        let (paging, names) = page(all, offset, NAMES_MAX);
+        let (paging, names) = page(&all, params.offset, NAMES_MAX);
         // nats-server writes `null` for an empty page; in clustered mode only if no stream matches at all.
         let has_list = !all.is_empty() && self.account.jetstream.is_clustered();
         let names = Some(names).filter(|names| has_list || !names.is_empty());
@@ -86,10 +61,12 @@ impl ApiTask {
 
     pub(super) async fn stream_list(&mut self, request: &Request) {
         let kind = "stream_list_response";
-        let Some(params) = self.parse_list(request, kind) else {
-            return;
+        let params: StreamList = match request.parse("JSApiStreamListRequest", self.account.is_strict()) {
+            Ok(params) => params,
+            Err(error) => return self.respond_error(request, kind, &error),
         };
-        let all = self.matching_streams(request, &params);
+        let mut all = self.account.streams();
+        all.retain(|stream| is_listed(request, &params, &stream.config()));
         let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
         let ask = |stream: &Arc<Stream>| {
             stream.ask_now(|reply| Read::ListEntry(reply).when(Consistency::OwnWrites))

@@ -1,10 +1,10 @@
 //! The JetStream API of an account. One task per account takes the requests in order, validates them with
 //! `natterjack-jetstream`, and responds as nats-server does.
 //!
-//! That task creates, updates and deletes streams itself; see `pending` for those that overlap. It passes other
-//! requests about a stream to the stream's task, which preserves their order. In clustered mode every server receives
-//! each request, and `cluster_role` picks the one that responds. `create_consumer` follows one request from here to its
-//! response.
+//! That task creates, updates and deletes streams itself (`stream::change`); see `pending` for those that overlap. It
+//! passes other requests about a stream to the stream's task, which preserves their order. In clustered mode every
+//! server receives each request, and `cluster_role` picks the one that responds. `create_consumer` follows one request
+//! from here to its response.
 
 mod admission;
 mod audit;
@@ -42,7 +42,6 @@ use natterjack_net::panics::catch_async;
 use natterjack_subject::effort;
 use tokio::time::timeout;
 
-use self::admission::Mode;
 use self::body::{copied_seq, stream_identity};
 pub(crate) use self::calls::StreamCall;
 use self::create_consumer::CreateNames;
@@ -54,6 +53,7 @@ pub(crate) use self::stream_request::{ApiEvent, StreamApiRequest};
 pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
 use super::stream::Stream;
+use crate::directory::{Action, StreamDirectory};
 use crate::rights::Rights;
 use crate::stream::outbox::Outbox;
 use crate::stream::task::reads::{Consistency, Read};
@@ -282,36 +282,45 @@ impl ApiTask {
         self.wait_for_turn(request, &call).await;
         if let Some((stream, names)) = CreateNames::of(&call) {
             self.create_consumer(request, &call, stream, names).await;
-        } else if let Some(mode) = self.take_responsibility(request, &call)
+        } else if let Some(directory) = self.take_responsibility(request, &call)
             && self.admit(request, &call)
         {
-            let is_handled = match &mode {
-                Mode::Standalone => false,
-                Mode::Clustered(node) => {
-                    self.handle_as_meta_leader(node, request, &call).await
-                        || self.handle_membership_call(node, request, &call).await
+            let is_handled = match &directory {
+                StreamDirectory::Catalog(_) => false,
+                StreamDirectory::Meta(meta) => {
+                    self.handle_as_meta_leader(&meta.node, request, &call).await
+                        || self.handle_membership_call(&meta.node, request, &call).await
                 }
             };
             if !is_handled {
-                self.dispatch(request, &call).await;
+                self.dispatch(&directory, request, &call).await;
             }
         }
         self.outbox.dispatcher.flush();
     }
 
-    async fn dispatch(&mut self, request: &Request, call: &ApiCall<'_>) {
+    async fn dispatch(&mut self, directory: &StreamDirectory, request: &Request, call: &ApiCall<'_>) {
         match *call {
             ApiCall::Info => self.account_info(request).await,
-            ApiCall::StreamCreate { stream } => self.create(request, stream).await,
-            ApiCall::StreamUpdate { stream } => self.update(request, stream).await,
-            ApiCall::StreamDelete { stream } => self.delete(request, stream),
+            ApiCall::StreamCreate { stream } => {
+                self.change_stream(directory, request, stream, Action::Create)
+                    .await
+            }
+            ApiCall::StreamUpdate { stream } => {
+                self.change_stream(directory, request, stream, Action::Update)
+                    .await
+            }
+            ApiCall::StreamDelete { stream } => {
+                self.change_stream(directory, request, stream, Action::Delete)
+                    .await
+            }
             ApiCall::StreamSnapshot { stream } => self.snapshot(request, stream).await,
             ApiCall::StreamRestore { stream } => self.restore(request, stream),
             ApiCall::TemplateCreate { template } => self.template_create(request, template).await,
             ApiCall::TemplateNames => self.template_names(request),
             ApiCall::TemplateInfo { template } => self.template_info(request, template),
             ApiCall::TemplateDelete { template } => self.template_delete(request, template).await,
-            ApiCall::StreamNames => self.stream_names(request),
+            ApiCall::StreamNames => self.stream_names(directory, request),
             ApiCall::StreamList => self.stream_list(request).await,
             ApiCall::StreamTier { .. } | ApiCall::TierList | ApiCall::TierRestore => {
                 self.start_tier_call(request, call)

@@ -10,23 +10,18 @@ use natterjack_broker::conn::Conn;
 use natterjack_jsapi::{ApiCall, ApiError};
 use natterjack_net::panics::catch_async;
 
-use super::{ApiTask, Request, audit};
+use super::{ApiTask, Request};
+use crate::directory::{Action, Committed};
 
 /// Maximum number of pending changes per account.
 const PENDING_MAX: usize = 64;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
-    Create,
-    Delete,
-}
 
 /// A change that has ended, and is yet to be answered.
 pub(super) struct Finished {
     request: Request,
     stream: String,
     action: Action,
-    response: Result<Vec<u8>, ApiError>,
+    result: Result<Committed, ApiError>,
 }
 
 #[derive(Default)]
@@ -41,21 +36,21 @@ impl PendingChanges {
         self.owners.is_empty()
     }
 
-    /// Adds a change of `stream`. `work` carries it out and returns the response.
+    /// Adds a change of `stream`. `work` carries it out.
     pub(super) fn push(
         &mut self,
         request: &Request,
         stream: &str,
         action: Action,
-        work: impl Future<Output = Result<Vec<u8>, ApiError>> + Send + 'static,
+        work: impl Future<Output = Result<Committed, ApiError>> + Send + 'static,
     ) {
         let (request, stream) = (request.clone(), stream.to_owned());
         self.owners.push((stream.clone(), request.conn().cloned()));
-        let finished = catch_async(work).map(move |response| Finished {
+        let finished = catch_async(work).map(move |result| Finished {
             request,
             stream,
             action,
-            response: response.unwrap_or_else(|cause| Err(super::report_panic(&cause))),
+            result: result.unwrap_or_else(|cause| Err(super::report_panic(&cause))),
         });
         self.running.push(finished.boxed());
     }
@@ -119,17 +114,12 @@ impl ApiTask {
     }
 
     fn respond_finished(&mut self, finished: Finished) {
-        let (kind, verb, action) = match finished.action {
-            Action::Create => ("stream_create_response", "CREATED", "create"),
-            Action::Delete => ("stream_delete_response", "DELETED", "delete"),
-        };
-        match finished.response {
-            Ok(json) => {
-                audit::stream_action(&mut self.outbox, &self.account, &finished.stream, verb, action);
-                self.respond(&finished.request, &json);
-            }
-            Err(error) => self.respond_error(&finished.request, kind, &error),
-        }
+        self.finish_change(
+            &finished.request,
+            &finished.stream,
+            finished.action,
+            finished.result,
+        );
         self.outbox.dispatcher.flush();
     }
 }

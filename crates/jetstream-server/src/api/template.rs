@@ -16,6 +16,7 @@ use natterjack_net::mailbox::Mailbox;
 use super::list::page;
 use super::{ApiTask, Request, RequestQueue, audit};
 use crate::account::JsAccount;
+use crate::directory::Action;
 use crate::storage::StorageError;
 use crate::stream::subscriptions;
 use crate::tier::admission::{check_bucket, check_tier};
@@ -228,7 +229,7 @@ impl ApiTask {
         for stream in streams {
             let result = self.account.delete_stream(&stream).await;
             result.map_err(errors::stream_template_delete)?;
-            audit::stream_action(&mut self.outbox, &self.account, &stream.name, "DELETED", "delete");
+            audit::stream_action(&mut self.outbox, &self.account, &stream.name, Action::Delete);
         }
         Ok(())
     }
@@ -277,7 +278,7 @@ impl ApiTask {
             .and_then(|()| check_tier(&self.account, None, &config))
             .map_err(TemplateError::Rejected)?;
         self.account.create_stream(config, template).await?;
-        audit::stream_action(&mut self.outbox, &self.account, &name, "CREATED", "create");
+        audit::stream_action(&mut self.outbox, &self.account, &name, Action::Create);
         Ok(())
     }
 }

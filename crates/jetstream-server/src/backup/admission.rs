@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use crate::account::JsAccount;
 use crate::backup::staging::StagingKey;
 use crate::consumer_settings::check_restored;
+use crate::directory::StreamDirectory;
 use crate::rights::Rights;
 use crate::time;
 
@@ -171,14 +172,7 @@ impl Restore {
                 .max(i64::try_from(bytes).unwrap_or(i64::MAX)),
             ..self.config.clone()
         };
-        if !self.account.jetstream.is_clustered() {
-            return self.account.check_resources(&config);
-        }
-        let configs = self.account.configs();
-        configs
-            .environment
-            .allowances
-            .check_reserved(&config, configs.streams())
+        StreamDirectory::of(&self.account).check_room(&config)
     }
 }
 

@@ -11,22 +11,21 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
-use natterjack_cluster::assignment::{by_preference, placement};
+use futures_util::future::BoxFuture;
+use natterjack_cluster::assignment::by_preference;
 use natterjack_jetstream::archive;
-use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
 use natterjack_net::clock;
-use natterjack_net::spawn::run_blocking;
 use natterjack_peers::{PeerRequest, Topic};
 use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::super::account::JsAccount;
-use crate::backup::admission::{Restore, check_config};
+use crate::backup::admission::Restore;
 use crate::backup::restore::{RestoreTarget, restore_archive};
+use crate::directory::{AssignedStream, MetaDirectory, Near};
 use crate::meta::requests::{self, StreamChange};
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
@@ -79,7 +78,7 @@ struct ChunkReply {
 /// The stream being restored, on whichever server leads it.
 struct RemoteTarget<'a> {
     node: &'a ClusterNode,
-    assigned: Arc<Assigned>,
+    assigned: &'a Assigned,
     leader: Mutex<Option<ServerId>>,
 }
 
@@ -93,7 +92,7 @@ impl RemoteTarget<'_> {
             let known_leader = *self.leader.lock();
             let servers: Vec<ServerId> = match known_leader {
                 Some(leader) => vec![leader],
-                None => by_preference(self.node, &self.assigned, self.assigned.preferred),
+                None => by_preference(self.node, self.assigned, self.assigned.preferred),
             };
             for server in servers {
                 let request = PeerRequest {
@@ -201,116 +200,77 @@ pub(crate) fn register_restore_handler(node: &Arc<ClusterNode>) {
     node.peers.register_handler(Topic::Restore, Box::new(handler));
 }
 
-/// Restores a stream into an account, on the meta leader.
-#[derive(Clone, Copy)]
-pub(crate) struct ClusterRestore<'a> {
-    pub(crate) node: &'a ClusterNode,
-    pub(crate) account: &'a JsAccount,
+/// Restores the stream `config` from the archive in `path`, on the meta leader. Returns the API response.
+pub(super) async fn restore_stream(
+    directory: &MetaDirectory,
+    config: StreamConfig,
+    path: PathBuf,
+    restore: &Arc<Restore>,
+) -> Result<Vec<u8>, ApiError> {
+    let members = directory.place(&config, Near::default()).await?;
+    let inactive = StreamConfig {
+        subjects: Vec::new(),
+        mirror: None,
+        sources: Vec::new(),
+        sealed: false,
+        ..config.clone()
+    };
+    let name_in_use = errors::STREAM_NAME_EXIST_RESTORE_FAILED;
+    let stream = directory
+        .assign(inactive, clock::wall(), &members, name_in_use)
+        .await?;
+    let result = fill_and_activate(&stream, config, path, restore).await;
+    if result.is_err() {
+        // The stream may have moved meanwhile.
+        let current = directory.group(stream.assigned.group).unwrap_or(stream);
+        if let Ok(index) = current.delete().await {
+            current.await_deleted(index).await;
+        }
+    }
+    result
 }
 
-impl ClusterRestore<'_> {
-    /// Restores a stream from the archive in `path`. Returns the API response.
-    ///
-    /// # Errors
-    /// Why the restore failed. The partly restored stream is deleted.
-    pub(crate) async fn run(self, path: PathBuf, restore: &Arc<Restore>) -> Result<Vec<u8>, ApiError> {
-        // Other streams may have been created while the archive arrived.
-        let config = run_blocking(true, || check_config(self.account, &restore.config))?;
-        let needs = placement::reserving(self.node, &self.account.account.name, &config);
-        let members = placement::choose_near(self.node, None, None, &needs).await?;
-        let inactive = StreamConfig {
-            subjects: Vec::new(),
-            mirror: None,
-            sources: Vec::new(),
-            sealed: false,
-            ..config.clone()
-        };
-        let assigned = Assigned::new(&self.account.account.name, clock::wall(), inactive, &members);
-        let create = Entry::Create(Box::new(assigned));
-        let group = self
-            .node
-            .meta
-            .commit(&create, errors::STREAM_NAME_EXIST_RESTORE_FAILED)
-            .await?;
-        let result = self.fill_and_activate(group, config, path, restore).await;
-        if result.is_err() {
-            self.delete(group).await;
-        }
-        result
+async fn fill_and_activate(
+    stream: &AssignedStream,
+    config: StreamConfig,
+    path: PathBuf,
+    restore: &Arc<Restore>,
+) -> Result<Vec<u8>, ApiError> {
+    let (account, AssignedStream { node, assigned }) = (&restore.account, stream);
+    // Of two concurrent creations that fit only one by one, at least the later one sees the other here.
+    {
+        let configs = account.configs();
+        configs
+            .environment
+            .allowances
+            .check_count(&config, configs.streams())?;
     }
-
-    /// Deletes the stream, and waits until the reachable servers have freed its storage.
-    async fn delete(self, group: u64) {
-        let assigned = self.node.meta.read(|registry| registry.group(group).cloned());
-        let deleted = self
-            .node
-            .meta
-            .commit(&Entry::Delete { group }, errors::STREAM_NOT_FOUND)
-            .await;
-        if let (Some(assigned), Ok(index)) = (assigned, deleted) {
-            let request = requests::AwaitDeleted { group, index };
-            let calls = assigned
-                .members
-                .iter()
-                .map(|server| self.node.send_request(*server, &request));
-            let _replies = join_all(calls).await;
-        }
+    restore.check_reservation(0)?;
+    let target = RemoteTarget {
+        node,
+        assigned,
+        leader: Mutex::default(),
+    };
+    restore_archive(&target, path, restore).await?;
+    if account
+        .configs()
+        .streams()
+        .overlaps(&config.subjects, &config.name)
+    {
+        return Err(errors::STREAM_SUBJECT_OVERLAP);
     }
-
-    async fn fill_and_activate(
-        self,
-        group_id: u64,
-        config: StreamConfig,
-        path: PathBuf,
-        restore: &Arc<Restore>,
-    ) -> Result<Vec<u8>, ApiError> {
-        let assigned = self.node.meta.read(|registry| registry.group(group_id).cloned());
-        let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
-        // Of two concurrent creations that fit only one by one, at least the later one sees the other here.
-        {
-            let configs = self.account.configs();
-            configs
-                .environment
-                .allowances
-                .check_count(&config, configs.streams())?;
-        }
-        restore.check_reservation(0)?;
-        let target = RemoteTarget {
-            node: self.node,
-            assigned: Arc::clone(&assigned),
-            leader: Mutex::default(),
-        };
-        restore_archive(&target, path, restore).await?;
-        if self
-            .account
-            .configs()
-            .streams()
-            .overlaps(&config.subjects, &config.name)
-        {
-            return Err(errors::STREAM_SUBJECT_OVERLAP);
-        }
-        let configure = Entry::Configure {
-            group: group_id,
-            seen: assigned.version,
-            config: Box::new(config),
-        };
-        let index = self
-            .node
-            .meta
-            .commit(&configure, errors::CLUSTER_NOT_AVAIL)
-            .await?;
-        let request = requests::SendInfo {
-            account: self.account.account.name.to_string(),
-            reply: String::new(),
-            group: group_id,
-            index,
-            change: StreamChange::Existing,
-        };
-        let leader = *target.leader.lock();
-        let reply = match leader {
-            Some(leader) => self.node.send_request(leader, &request).await.flatten(),
-            None => None,
-        };
-        reply.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)
-    }
+    let index = stream.configure(config).await?;
+    let request = requests::SendInfo {
+        account: assigned.account.clone(),
+        reply: String::new(),
+        group: assigned.group,
+        index,
+        change: StreamChange::Existing,
+    };
+    let leader = *target.leader.lock();
+    let reply = match leader {
+        Some(leader) => node.send_request(leader, &request).await.flatten(),
+        None => None,
+    };
+    reply.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)
 }

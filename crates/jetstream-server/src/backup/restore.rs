@@ -12,16 +12,16 @@ use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::archive::{Entry, Unpacker};
-use natterjack_jsapi::stream::StreamInfo;
-use natterjack_jsapi::{ApiError, errors};
+use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_net::mailbox::{Mailbox, MailboxQueue};
 use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::backup::admission::{Content, Restore, check_config};
-use crate::backup::legacy_backup;
 use crate::backup::staging::StagingFile;
+use crate::backup::{cluster_restore, legacy_backup};
+use crate::directory::StreamDirectory;
 use crate::stream::Stream;
 use crate::stream::requests::ArchiveRequest;
 
@@ -187,24 +187,34 @@ pub(crate) trait RestoreTarget: Sync {
     ) -> impl Future<Output = Result<(), ApiError>> + Send;
 }
 
-/// Restores the archive in `path` on a standalone server. Meanwhile the stream's name, subjects and storage are reserved.
-pub(crate) async fn restore_standalone(
-    restore: &Arc<Restore>,
-    path: PathBuf,
-) -> Result<StreamInfo, ApiError> {
-    let (account, config) = (&restore.account, &restore.config);
-    run_blocking(true, || {
+/// Creates the stream from the complete archive in `path`, and returns the API response. A failure leaves no stream.
+///
+/// No other message may get in meanwhile. A standalone server lists the stream only once it is complete, so that the next
+/// start removes what a crash leaves. In a cluster a stream needs an assignment to have replicas: see `cluster_restore`.
+pub(crate) async fn unpack(restore: &Arc<Restore>, path: PathBuf) -> Result<Vec<u8>, ApiError> {
+    let _turn = restore.shared.unpacking.acquire().await;
+    let (account, directory) = (&restore.account, StreamDirectory::of(&restore.account));
+    let config = run_blocking(true, || {
         let _reserving = restore.shared.reserving.lock();
         // Other streams may have been created while the archive arrived.
-        check_config(account, config).map(|config| account.reserve_stream(config, ""))
+        let config = check_config(account, &restore.config)?;
+        if let StreamDirectory::Catalog(account) = &directory {
+            account.reserve_stream(config.clone(), "");
+        }
+        Ok::<_, ApiError>(config)
     })?;
+    if let StreamDirectory::Meta(meta) = &directory {
+        return cluster_restore::restore_stream(meta, config, path, restore).await;
+    }
     let restored = account
-        .restore_stream(config.clone(), path, Arc::clone(restore))
+        .restore_stream(restore.config.clone(), path, Arc::clone(restore))
         .await;
     if restored.is_err() && account.stream(&config.name).is_none() {
         account.local_configs.write().remove(&config.name);
     }
-    restored
+    let mut out = Vec::new();
+    response::record(&mut out, "stream_create_response", &restored?);
+    Ok(out)
 }
 
 /// Restores the archive in `path` into a new stream.

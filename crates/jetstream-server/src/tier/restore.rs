@@ -21,10 +21,10 @@ use natterjack_jsapi::{ApiError, GoTime, errors, json};
 use natterjack_tier::marker;
 use tokio::time::sleep;
 
-use self::streams::Existing;
 pub(crate) use self::streams::{Progress, led_progress};
 use super::admission::check_members;
 use super::listing::{Saved, find, tier_for, unavailable};
+use crate::directory::{ListedStream, StreamDirectory};
 use crate::{JetStream, JsAccount};
 
 /// Streams that one request restores at a time.
@@ -177,13 +177,12 @@ impl Restore<'_> {
             ..
         } = &namesakes[0].listed;
         let account = self.account(account).await?;
-        let existing = match (Existing::find(&account, name), namesakes) {
+        let directory = StreamDirectory::of(&account);
+        let existing = match (directory.get(name).ok(), namesakes) {
             (Some(existing), _) => existing,
             (None, [saved]) => match self.create(&account, saved).await {
                 // Another request may have been first.
-                Err(error) if error == errors::STREAM_NAME_EXIST => {
-                    Existing::find(&account, name).ok_or(error)?
-                }
+                Err(error) if error == errors::STREAM_NAME_EXIST => directory.get(name).map_err(|_| error)?,
                 created => {
                     return await_open(&account, &created?)
                         .await
@@ -203,7 +202,7 @@ impl Restore<'_> {
             Some(saved) => await_open(&account, &existing)
                 .await
                 .map(|()| saved.listed.clone()),
-            None => self.complete_before(&account, &existing, namesakes).await,
+            None => self.complete_before(&existing, namesakes).await,
         }
     }
 
@@ -216,10 +215,8 @@ impl Restore<'_> {
                 continue;
             };
             let origins = origins.iter().map(|origin| origin.stream.as_str()).collect();
-            for copy in Existing::copies_of(&account, &origins) {
-                while opened_at.elapsed() < COPIES_TIMEOUT
-                    && !copy.has_reached(&account, &origins, opened_at).await
-                {
+            for copy in streams::copies_of(&account, &origins) {
+                while opened_at.elapsed() < COPIES_TIMEOUT && !copy.has_reached(&origins, opened_at).await {
                     sleep(POLL_INTERVAL.1 / 10).await;
                 }
             }
@@ -232,16 +229,15 @@ impl Restore<'_> {
     /// 10058 if there is none, or if the request names the stream.
     async fn complete_before(
         self,
-        account: &JsAccount,
-        existing: &Existing,
+        existing: &ListedStream,
         namesakes: &[Saved],
     ) -> Result<SavedStream, ApiError> {
-        let (tier, progress) = (self.tier.name(), existing.progress(account).await);
+        let (tier, progress) = (self.tier.name(), existing.progress().await);
         let progress = progress.ok_or_else(|| unavailable("the stream exists, and has no leader".into()))?;
         let mut related = Vec::new();
         for saved in namesakes {
             match saved.content(self.jetstream, self.tier, self.requester).await {
-                Ok(content) if content.state.created_ns == existing.created.0 => related.push(saved),
+                Ok(content) if content.state.created_ns == existing.created().0 => related.push(saved),
                 Err(error)
                     if namesakes.len() == 1 || error.err_code == errors::CLUSTER_NOT_AVAIL.err_code =>
                 {
@@ -263,7 +259,7 @@ impl Restore<'_> {
         Ok(listed)
     }
 
-    async fn create(self, account: &Arc<JsAccount>, saved: &Saved) -> Result<Existing, ApiError> {
+    async fn create(self, account: &Arc<JsAccount>, saved: &Saved) -> Result<ListedStream, ApiError> {
         let state = saved
             .content(self.jetstream, self.tier, self.requester)
             .await?
@@ -285,14 +281,14 @@ impl Restore<'_> {
 }
 
 /// Waits until the stream is filled, and opens it.
-async fn await_open(account: &Arc<JsAccount>, restoring: &Existing) -> Result<(), ApiError> {
+async fn await_open(account: &Arc<JsAccount>, restoring: &ListedStream) -> Result<(), ApiError> {
     let (started_at, mut worked_at) = (Instant::now(), Instant::now());
     loop {
-        let current = Existing::find(account, &restoring.config.name);
-        let current = current.filter(|current| current.created == restoring.created);
+        let current = StreamDirectory::of(account).get(&restoring.config().name).ok();
+        let current = current.filter(|current| current.created() == restoring.created());
         let current = current.ok_or_else(|| errors::stream_restore("the stream was deleted meanwhile"))?;
         if current.marker().is_none() {
-            return current.await_serving(account).await;
+            return current.await_serving().await;
         }
         match advance(account, &current).await {
             Ok(()) => worked_at = Instant::now(),
@@ -306,8 +302,8 @@ async fn await_open(account: &Arc<JsAccount>, restoring: &Existing) -> Result<()
 }
 
 /// Opens a stream if it is filled. Fails if the stream makes no progress.
-async fn advance(account: &Arc<JsAccount>, stream: &Existing) -> Result<(), ApiError> {
-    let progress = stream.progress(account).await;
+async fn advance(account: &Arc<JsAccount>, stream: &ListedStream) -> Result<(), ApiError> {
+    let progress = stream.progress().await;
     match progress.ok_or_else(|| unavailable("the stream has no leader".into()))? {
         Progress { activity, .. } if activity == "opening" => {
             let open = streams::open(Arc::clone(account), stream.clone());
@@ -332,10 +328,10 @@ pub(crate) async fn run_opener(jetstream: Weak<JetStream>) {
         if jetstream.host.broker.config.load().tiers.is_empty() || !is_responsible(&jetstream) {
             continue;
         }
-        let open = |(account, stream): (Arc<JsAccount>, Existing)| async move {
+        let open = |(account, stream): (Arc<JsAccount>, ListedStream)| async move {
             let _retried_later = advance(&account, &stream).await;
         };
-        stream::iter(Existing::all_restoring(&jetstream))
+        stream::iter(streams::all_restoring(&jetstream))
             .for_each_concurrent(STREAMS_MAX, open)
             .await;
     }

@@ -7,9 +7,10 @@ use natterjack_cluster::assignment::moves;
 use natterjack_jsapi::request::{RemovePeer, StepDown};
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 
-use super::clustered::{LEADER_TIMEOUT, PendingResponse, find_assignment};
+use super::clustered::{LEADER_TIMEOUT, PendingResponse};
 use crate::account::JsAccount;
 use crate::api::{ApiTask, Request};
+use crate::directory::MetaDirectory;
 use crate::meta::{consumer_replica_count, consumer_servers};
 use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
@@ -243,20 +244,20 @@ async fn stream_step_down(
 
 /// Replaces one peer of a stream with another server.
 async fn replace_peer(
-    account: &JsAccount,
-    node: &ClusterNode,
+    account: &Arc<JsAccount>,
+    node: &Arc<ClusterNode>,
     call: &ApiCall<'_>,
     peer: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let assigned = find_assignment(account, node, name)?;
+    let assigned = MetaDirectory::new(account, node).get(name)?.assigned;
     let leaving = node
         .meta
         .find_server(peer)
         .filter(|id| assigned.members.contains(id));
     let leaving = leaving.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
     match call {
-        ApiCall::StreamPeerRemove { .. } => moves::remove_peer(node, &assigned, leaving).await,
-        _ => moves::evacuate_peer(node, &assigned, leaving).await,
+        ApiCall::StreamPeerRemove { .. } => moves::remove_peer(&**node, &assigned, leaving).await,
+        _ => moves::evacuate_peer(&**node, &assigned, leaving).await,
     }
 }

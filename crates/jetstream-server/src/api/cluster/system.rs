@@ -24,6 +24,7 @@ use crate::JetStream;
 use crate::api::calls::check_body;
 use crate::api::stream::tier;
 use crate::api::{Request, audit};
+use crate::directory::Action;
 use crate::meta::rescued;
 use crate::reconcile::node::ClusterNode;
 use crate::stream::outbox::Outbox;
@@ -418,7 +419,7 @@ impl SystemApiTask {
                     self.respond_error(request, audit::EMPTY_CLIENT, kind, &errors::stream_delete(why));
                     return;
                 }
-                audit::stream_action(&mut outbox, &account, &stream.name, "DELETED", "delete");
+                audit::stream_action(&mut outbox, &account, &stream.name, Action::Delete);
             }
             outbox.dispatcher.flush();
         }

@@ -12,6 +12,7 @@ use natterjack_net::panics::catch_async;
 use tokio::sync::oneshot;
 
 use crate::api::{ApiTask, Request, audit, report_panic};
+use crate::directory::Action;
 use crate::stream::Stream;
 use crate::tier::{listing, restore};
 use crate::{JetStream, JsAccount};
@@ -42,9 +43,9 @@ impl JsAccount {
     }
 
     /// Publishes a stream action advisory.
-    pub(crate) fn announce_stream(&self, name: &str, verb: &str, action: &str) {
+    pub(crate) fn announce_stream(&self, name: &str, action: Action) {
         let mut outbox = self.outbox();
-        audit::stream_action(&mut outbox, self, name, verb, action);
+        audit::stream_action(&mut outbox, self, name, action);
         outbox.dispatcher.flush();
     }
 }

@@ -100,6 +100,62 @@ impl Missing {
     }
 }
 
+/// What [`walk`] comes across.
+pub(crate) enum Step<'a> {
+    Message(Message<'a>),
+    /// These sequences are lost, or have an invalid subject.
+    Damaged {
+        first: u64,
+        last: u64,
+    },
+    BlockEnd,
+}
+
+/// Whether a client could have published to `subject`.
+pub(crate) fn is_routable(subject: &[u8]) -> bool {
+    Routable::literal(subject).is_ok()
+}
+
+/// Visits the live messages in the blocks `numbers` of a stream. `open` may be called for a block more than once, and
+/// returns `None` to skip one that cannot be read.
+pub(crate) fn walk<E>(
+    numbers: &[u32],
+    index: Option<Index>,
+    is_valid: fn(&[u8]) -> bool,
+    mut open: impl FnMut(u32) -> Result<Option<Block>, E>,
+    mut visit: impl FnMut(Step<'_>) -> Result<(), E>,
+) -> Result<Layout, E> {
+    let mut layout = Layout::new(index);
+    let last = match numbers.last() {
+        Some(&number) => open(number)?.map(|block| (number, block)),
+        None => None,
+    };
+    let is_complete = layout.is_complete(last.as_ref().map(|(number, block)| (*number, block)));
+    drop(last);
+    for number in numbers.iter().filter(|_| !is_complete) {
+        if let Some(block) = open(*number)? {
+            layout.scan_block(&block);
+        }
+    }
+    let mut walk = Walk::new(layout);
+    for number in numbers {
+        walk.block(open(*number)?.as_ref(), &mut |found| visit(step(found, is_valid)))?;
+        visit(Step::BlockEnd)?;
+    }
+    walk.end(&mut |found| visit(step(found, is_valid)))
+}
+
+fn step(found: Found<'_>, is_valid: fn(&[u8]) -> bool) -> Step<'_> {
+    match found {
+        Found::Message(message) if is_valid(message.subject) => Step::Message(message),
+        Found::Message(Message { seq, .. }) => Step::Damaged {
+            first: seq,
+            last: seq,
+        },
+        Found::Lost { first, last } => Step::Damaged { first, last },
+    }
+}
+
 /// Reads the messages of the stream in `folder`, decrypting them with `keys` where necessary. Passes those of each
 /// block to `on_block`.
 ///
@@ -111,13 +167,7 @@ pub fn read(
     keys: &Keys,
     on_block: &mut dyn FnMut(Vec<Entry>) -> io::Result<()>,
 ) -> Result<ReadSummary, NatsStoreError> {
-    read_where(
-        folder,
-        stream,
-        keys,
-        |subject| Routable::literal(subject).is_ok(),
-        on_block,
-    )
+    read_where(folder, stream, keys, is_routable, on_block)
 }
 
 /// Like [`read`]; a message counts as damaged unless its subject `is_valid`.
@@ -137,40 +187,20 @@ pub(super) fn read_where(
     };
     let key = nats_store::file_key(keys, &folder.join("meta.key"), stream)?;
     let index = fs::read(blocks.folder.join("index.db")).ok();
-    let mut layout = Layout::new(index.and_then(|file| Index::read(stream, &file, key.as_ref())));
-    let last = numbers
-        .last()
-        .and_then(|number| Some((*number, blocks.open(*number)?)));
-    if !layout.is_complete(last.as_ref().map(|(number, block)| (*number, block))) {
-        let all = numbers.iter();
-        all.filter_map(|number| blocks.open(*number))
-            .for_each(|block| layout.scan_block(&block));
-    }
-    drop(last);
-    let mut read = ReadSummary::default();
-    let mut missing = Missing::default();
-    let mut walk = Walk::new(layout);
-    for number in numbers {
-        let mut entries = Vec::new();
-        let block = blocks.open(number);
-        let mut found = |found: Found<'_>| -> Result<(), NatsStoreError> {
-            match found {
-                Found::Message(message) if is_valid(message.subject) => entries.push(entry(&message)),
-                Found::Message(Message { seq, .. }) => missing.add(seq, seq),
-                Found::Lost { first, last } => missing.add(first, last),
+    let index = index.and_then(|file| Index::read(stream, &file, key.as_ref()));
+    let (mut read, mut missing, mut entries) = (ReadSummary::default(), Missing::default(), Vec::new());
+    let visit = |step: Step<'_>| -> Result<(), NatsStoreError> {
+        match step {
+            Step::Message(message) => entries.push(entry(&message)),
+            Step::Damaged { first, last } => missing.add(first, last),
+            Step::BlockEnd => {
+                read.messages += entries.len() as u64;
+                on_block(std::mem::take(&mut entries))?;
             }
-            Ok(())
-        };
-        walk.block(block.as_ref(), &mut found)?;
-        read.messages += entries.len() as u64;
-        on_block(entries)?;
-    }
-    let layout = walk.end(&mut |found| -> Result<(), NatsStoreError> {
-        if let Found::Lost { first, last } = found {
-            missing.add(first, last);
         }
         Ok(())
-    })?;
+    };
+    let layout = walk(&numbers, index, is_valid, |number| Ok(blocks.open(number)), visit)?;
     read.last_seq = layout.last_seq();
     read.last_ts_ns = layout.last_ts_ns();
     read.damage = blocks.damage;

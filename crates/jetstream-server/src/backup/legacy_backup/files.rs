@@ -6,14 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use natterjack_jetstream::filestore::{
-    Block, Checksums, ConsumerMeta, ConsumerState, Found, Index, Layout, Message, Walk,
-};
-use natterjack_subject::routable::Routable;
+use natterjack_jetstream::filestore::{Block, Checksums, ConsumerMeta, ConsumerState, Index, Message};
 
 use super::ConvertError;
 use crate::backup::staging::StagingFile;
 use crate::migration::NatsStoreError;
+use crate::migration::messages::{Step, is_routable, walk};
 
 const INDEX: &str = "msgs/index.db";
 
@@ -84,32 +82,19 @@ impl Files {
         stream: &str,
         mut each: impl FnMut(&Message<'_>) -> io::Result<()>,
     ) -> Result<u64, ConvertError> {
-        let blocks = Vec::from_iter(std::mem::take(&mut self.blocks));
+        let blocks = std::mem::take(&mut self.blocks);
+        let numbers = Vec::from_iter(blocks.keys().copied());
         let index = self.read_optional(Path::new(INDEX))?;
-        let mut layout = Layout::new(index.and_then(|file| Index::read(stream, &file, None)));
-        let is_complete = match blocks.last() {
-            Some(&(number, extent)) => {
-                layout.is_complete(Some((number, &self.block(stream, number, extent)?)))
-            }
-            None => layout.is_complete(None),
+        let index = index.and_then(|file| Index::read(stream, &file, None));
+        let open = |number| self.block(stream, number, blocks[&number]).map(Some);
+        let visit = |step: Step<'_>| match step {
+            Step::Message(message) => Ok(each(&message)?),
+            Step::Damaged { first, .. } => Err(ConvertError::DamagedMessages(format!(
+                "message {first} is damaged"
+            ))),
+            Step::BlockEnd => Ok(()),
         };
-        for &(number, extent) in blocks.iter().filter(|_| !is_complete) {
-            layout.scan_block(&self.block(stream, number, extent)?);
-        }
-        let mut found = |found: Found<'_>| {
-            let seq = match found {
-                Found::Message(message) if Routable::literal(message.subject).is_ok() => {
-                    return Ok(each(&message)?);
-                }
-                Found::Message(Message { seq, .. }) | Found::Lost { first: seq, .. } => seq,
-            };
-            Err(ConvertError::DamagedMessages(format!("message {seq} is damaged")))
-        };
-        let mut walk = Walk::new(layout);
-        for (number, extent) in blocks {
-            walk.block(Some(&self.block(stream, number, extent)?), &mut found)?;
-        }
-        Ok(walk.end(&mut found)?.last_seq())
+        Ok(walk(&numbers, index, is_routable, open, visit)?.last_seq())
     }
 
     pub(super) fn consumer_names(&self) -> BTreeSet<String> {

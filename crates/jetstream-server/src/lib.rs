@@ -11,7 +11,8 @@
 //!
 //! The stream and consumer logic itself is in `natterjack-jetstream`. The rest of the server is reached through
 //! [`Host`].
-#![doc(hidden)]
+//!
+//! The crate is internal to `natterjack-server`, and promises no stable API.
 #![allow(
     missing_docs,
     missing_debug_implementations,

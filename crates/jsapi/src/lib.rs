@@ -19,7 +19,6 @@ pub mod ack;
 pub mod advisory;
 mod api;
 pub mod cluster;
-mod compat;
 pub mod consumer;
 pub mod error;
 pub mod errors;

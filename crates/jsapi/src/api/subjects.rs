@@ -389,7 +389,6 @@ pub fn check_name(name: &str) -> Result<(), NameProblem> {
 }
 
 /// Whether a message on `subject` is an API request, in any domain.
-#[doc(hidden)]
 #[must_use]
 pub fn is_api_request(subject: &[u8]) -> bool {
     let Some(rest) = subject.strip_prefix(b"$JS.") else {
@@ -405,7 +404,6 @@ pub fn is_api_request(subject: &[u8]) -> bool {
 
 /// Whether servers interpret or specially route messages on `subject`. JetStream never sends user data there, since
 /// that would bypass the user's permissions.
-#[doc(hidden)]
 #[must_use]
 pub fn is_reserved_destination(subject: &[u8]) -> bool {
     let prefixes = [

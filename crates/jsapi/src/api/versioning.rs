@@ -5,9 +5,6 @@ use std::collections::BTreeMap;
 use crate::consumer::{AckPolicy, ConsumerConfig, PriorityPolicy};
 use crate::stream::{PersistMode, StreamConfig};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{PEER_VERSION, clear_shown, set_shown};
-
 /// The level of this implementation.
 pub const API_LEVEL: i64 = 5;
 /// Version of nats-server whose API this is.

@@ -36,8 +36,7 @@ pub const REASON_MAX_DELIVER: &str = "max_deliver";
 pub const REASON_TERMINATED: &str = "terminated";
 /// The original has expired unprocessed.
 pub const REASON_EXPIRED: &str = "expired";
-/// Stands for the text of a term in the dead letter of an expired message. A worker's text is UTF-8, so it differs.
-#[doc(hidden)]
+/// The [`Origin::term`] of an expired message. It is not UTF-8, so no worker's text equals it.
 pub const EXPIRED: &[u8] = b"\xff";
 /// Highest value of [`HOPS`]. A message that would exceed it is in a loop, and is not published again.
 pub const HOPS_MAX: u64 = 8;
@@ -47,15 +46,20 @@ const VERSION_LINE: &[u8] = b"NATS/1.0\r\n";
 
 /// What a dead letter says about its original.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub struct Origin<'a> {
+    /// The stream that stores the original.
     pub stream: &'a str,
+    /// The consumer that has given up on it.
     pub consumer: &'a str,
-    /// Creation time of the consumer, which tells it from an earlier one of the same name.
+    /// Creation time of the consumer, which distinguishes it from an earlier one of the same name.
     pub consumer_created: GoTime,
+    /// Its stream sequence.
     pub seq: u64,
+    /// Its subject.
     pub subject: &'a [u8],
+    /// When it was stored.
     pub stored: GoTime,
+    /// How often it was delivered.
     pub deliveries: u64,
     /// The text of the term; `None` if `max_deliver` is exhausted.
     pub term: Option<&'a [u8]>,
@@ -85,14 +89,8 @@ fn needs_renaming(line: &[u8]) -> bool {
 
 /// Builds the header block of the dead letter of a message with the headers `original`. Returns `None` if the message
 /// has been a dead letter [`HOPS_MAX`] times.
-#[doc(hidden)]
-#[must_use]
-pub fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
-    headers_of_round(original, origin, 0)
-}
-
-/// Like [`headers`]. A `round` other than 0 tells the dead letter from earlier ones of the same message and consumer.
-#[doc(hidden)]
+///
+/// A `round` other than 0 distinguishes the dead letter from earlier ones of the same message and consumer.
 #[must_use]
 pub fn headers_of_round(original: &[u8], origin: &Origin<'_>, round: u64) -> Option<Vec<u8>> {
     let (first, fields) = lines(original);
@@ -152,7 +150,6 @@ pub fn headers_of_round(original: &[u8], origin: &Origin<'_>, round: u64) -> Opt
 }
 
 /// Whether a message with the header block `block` is a dead letter.
-#[doc(hidden)]
 #[must_use]
 pub fn is_dead_letter(block: &[u8]) -> bool {
     lines(block)
@@ -183,6 +180,10 @@ pub fn original_headers(block: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
+        headers_of_round(original, origin, 0)
+    }
 
     const ORIGIN: Origin<'static> = Origin {
         stream: "S",

@@ -15,18 +15,13 @@
 //! ```
 
 pub mod dead_letter;
-#[doc(hidden)]
 pub mod incoming;
-#[doc(hidden)]
 pub mod metadata;
-#[doc(hidden)]
 pub mod mqtt;
-#[doc(hidden)]
 pub mod publish_limits;
 pub mod redrive;
 mod status;
 pub mod tier;
-#[doc(hidden)]
 pub mod worker;
 
 use std::collections::BTreeMap;
@@ -58,7 +53,6 @@ pub const ON_DISCONNECT: &str = "natterjack.on_disconnect";
 /// Metadata key of [`ConsumerSettings::dead_letter_expired`].
 pub const DEAD_LETTER_EXPIRED: &str = "natterjack.dead_letter_expired";
 /// Metadata key in which the server records the user that owns a consumer. It is no setting.
-#[doc(hidden)]
 pub const OWNER: &str = "natterjack.owner";
 /// The value that turns a setting off, also if a policy sets it. An update keeps the settings that it omits.
 pub const OFF: &str = "none";
@@ -96,7 +90,6 @@ const SWITCH_WORDS: [&str; 17] = [
 ];
 
 /// Whether `name` matches the `pattern` of a policy, in which `*` stands for any text.
-#[doc(hidden)]
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else {
@@ -258,7 +251,6 @@ impl ConsumerSettings {
     }
 
     /// A consumer's own settings, without the invalid ones that another server may have stored.
-    #[doc(hidden)]
     #[must_use]
     pub fn stored(metadata: &BTreeMap<String, String>) -> Self {
         let mut settings = Self::default();
@@ -400,7 +392,6 @@ impl ConsumerSettings {
     }
 
     /// The settings as `key=value`, for a log line.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe(&self) -> String {
         let entries = self

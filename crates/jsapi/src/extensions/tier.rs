@@ -36,7 +36,6 @@ pub const LOCAL_BYTES: &str = "natterjack.local_bytes";
 pub const KEYS: [&str; 3] = [TIER, LOCAL_AGE, LOCAL_BYTES];
 /// Metadata key of an [incoming](super::incoming) stream that is being restored. Its value is `<id>@<tier>`. Only
 /// the server sets it.
-#[doc(hidden)]
 pub const RESTORING: &str = "natterjack.restoring";
 
 /// API call that takes an optional [`TierRequest`] and returns a [`TierStatus`], before `.<stream>`.
@@ -121,7 +120,6 @@ impl TierSettings {
 
     /// Applies the settings in a stream's stored `metadata`. Earlier versions have accepted other values: an ambiguous
     /// limit keeps the meaning that it had, and an invalid one is ignored.
-    #[doc(hidden)]
     pub fn apply_stored(&mut self, metadata: &BTreeMap<String, String>) {
         for (key, value) in KEYS.iter().filter_map(|key| metadata.get_key_value(*key)) {
             let rewritten = with_decimal_points(value);
@@ -161,7 +159,6 @@ impl TierSettings {
     ///
     /// `current` are the settings so far. They stay if nothing names a tier, so that a server with an outdated
     /// configuration cannot delete the stream's backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn effective(
         config: &StreamConfig,
@@ -193,7 +190,6 @@ impl TierSettings {
 }
 
 /// The feature of `config` that reads old messages while the stream is written, so that they must stay on disk.
-#[doc(hidden)]
 #[must_use]
 pub fn offload_obstacle(config: &StreamConfig) -> Option<&'static str> {
     let features = [

@@ -8,7 +8,6 @@
 pub const LEFT: &[u8] = b"NATS/1.0\r\nNatterjack-Workers-Left: true\r\n\r\n";
 /// The header block of a notice that the workers' waiting pulls must end, since the grants that allowed them no longer hold.
 /// It has the same payload.
-#[doc(hidden)]
 pub const REVOKED: &[u8] = b"NATS/1.0\r\nNatterjack-Pulls-Revoked: true\r\n\r\n";
 
 /// Length of the part that a gateway puts before a reply subject, `_GR_.<cluster>.<server>.`.

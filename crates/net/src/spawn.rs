@@ -39,19 +39,6 @@ fn catch_panic(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl 
     })
 }
 
-/// Yields to other tasks.
-#[deprecated(note = "use `tokio::task::yield_now`")]
-pub async fn yield_now() {
-    tokio::task::yield_now().await;
-}
-
-/// Always 0.
-#[deprecated(note = "yields are no longer counted")]
-#[must_use]
-pub const fn yields() -> u64 {
-    0
-}
-
 /// Copying or checking this much data would delay the heartbeats of a busy server, so it uses [`run_blocking`].
 pub const BLOCKING_BYTES_MIN: usize = 8 << 20;
 

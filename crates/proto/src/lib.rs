@@ -26,7 +26,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod connect;
 pub mod encode;
 pub mod errors;

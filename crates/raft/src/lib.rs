@@ -9,7 +9,6 @@
 
 #[cfg(feature = "jetstream")]
 mod checkpoints;
-mod compat;
 pub mod member;
 #[cfg(feature = "jetstream")]
 mod replica;
@@ -23,16 +22,6 @@ pub use member::Member;
 #[cfg(feature = "jetstream")]
 pub use replica::Replica;
 pub use solo::{ProposeError, Solo};
-
-#[cfg(feature = "jetstream")]
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::stream::copy;
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{
-    group::{RaftGroup, StartError, WriteError},
-    machine::Machine,
-    types::{Command, NodeId, Types},
-};
 
 /// Runs the example of the README.
 #[cfg(doctest)]

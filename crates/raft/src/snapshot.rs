@@ -28,8 +28,6 @@ use prost::Message;
 
 use crate::member::AppliedState;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::stream::{PIECE_BYTES, Piece, take_over, whole};
 
 /// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size. Stubs count with their size
 /// in the receiver's memory.

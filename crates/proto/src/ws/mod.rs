@@ -29,8 +29,6 @@ pub use frame::{
 };
 pub use upgrade::{Refusal, Request, Status, Terms, accept};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::tunnelled;
 
 #[cfg(test)]
 mod tests;

@@ -70,8 +70,6 @@ use replication::network::Network;
 use reporter::Reporter;
 use types::MemberTypes;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Act, Flight, Heard, Lack, Mark, Way, What};
 
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]

@@ -2,7 +2,6 @@
 //!
 //! Nothing here reads a clock or a socket. Time and randomness come from a runtime, and everything else from a [`Node`], so the
 //! server and the simulation run the same code.
-#![doc(hidden)]
 #![allow(missing_docs, reason = "internal: a comment that repeats a name is left out")]
 
 pub mod api;

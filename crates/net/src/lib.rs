@@ -1,6 +1,5 @@
 //! The server's lowest layer: listeners, sockets with TLS, S2 and WebSocket framing, outbound queues, the log and the
 //! clock. It knows nothing of subjects, accounts or streams.
-#![doc(hidden)]
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 pub mod clock;

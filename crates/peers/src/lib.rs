@@ -9,7 +9,6 @@
 //! Each server dials a control channel and a bulk channel to every other server, and all raft groups share them.
 //! Liveness is tracked per server, not per group: a heartbeat on the control channel lists the groups that its sender
 //! leads.
-#![doc(hidden)]
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 mod calls;

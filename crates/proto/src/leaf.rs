@@ -91,15 +91,12 @@ pub struct LeafInfo {
     pub export: Option<SubjectPermission>,
     /// Set by Natterjack if `import` has entries with queue groups: the hub accepts interest that only such an entry
     /// allows.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_queue_permissions: bool,
     /// Set by Natterjack if leaf nodes can extend its JetStream; in the response to `CONNECT`, if this leaf node does.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_extends: bool,
     /// Whether it enforces the grants in a request's `Natterjack-Caller` header. Only Natterjack sends it.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_grants: bool,
     /// Whether it answers `CONNECT` with another `INFO`.
@@ -221,11 +218,9 @@ pub struct LeafConnect {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
     /// Set by Natterjack to join the hub's JetStream.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_extends: bool,
     /// Whether it enforces the grants in a request's `Natterjack-Caller` header. Only Natterjack sends it.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_grants: bool,
 }

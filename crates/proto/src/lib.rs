@@ -40,7 +40,6 @@ pub mod parse;
 pub mod proxy_protocol;
 pub mod quote;
 pub mod route;
-#[doc(hidden)]
 pub mod sender;
 pub mod ws;
 

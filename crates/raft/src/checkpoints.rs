@@ -91,14 +91,12 @@ impl Checkpoints {
 
     /// Sets whether the disk is short of space. If so, a log that pins journal files is purged without waiting for
     /// absent members.
-    #[doc(hidden)]
     pub const fn set_short_of_space(&mut self, is_short: bool) {
         self.retention.is_short_of_space = is_short;
     }
 
     /// Sets whether a snapshot is the better way for lagging members to catch up. If so, the log is purged without waiting
     /// for them.
-    #[doc(hidden)]
     pub const fn set_prefers_snapshot(&mut self, prefers: bool) {
         self.retention.prefers_snapshot = prefers;
     }

@@ -65,7 +65,6 @@ impl Solo {
     ///
     /// # Errors
     /// When the log rejects the append.
-    #[doc(hidden)]
     pub fn propose_delta(
         &self,
         command: Bytes,

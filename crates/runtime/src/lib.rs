@@ -3,13 +3,11 @@
 //! One entry passes through a dozen tasks of openraft and HTTP/2. As tokio tasks they would wake other workers, which
 //! costs more than their work. [`colocate`] runs them in one tokio task instead, and [`ServerRuntime`] gives openraft
 //! that executor, with channels that touch less memory than tokio's.
+#![allow(missing_docs, reason = "internal: a comment that repeats a name is left out")]
 
 mod executor;
-#[doc(hidden)]
 pub mod join;
-#[doc(hidden)]
 pub mod mpsc;
-#[doc(hidden)]
 pub mod watch;
 
 use std::io;

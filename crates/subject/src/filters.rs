@@ -142,14 +142,12 @@ impl FilterSet {
 
     /// The filters with which to search a sorted list for the set's subjects, such that the work does not grow with
     /// the product of filters and subjects. They may match more than the set; see [`Self::belongs_to_scan`].
-    #[doc(hidden)]
     #[must_use]
     pub fn scans(&self) -> &[Filter] {
         self.merged().map_or(&self.filters, |merged| &merged.scans)
     }
 
     /// Whether `subject`, which the n-th scan has found, matches the set and is counted by that scan and no other.
-    #[doc(hidden)]
     #[must_use]
     pub fn belongs_to_scan(&self, n: usize, subject: &[u8]) -> bool {
         let scan_of = |filter: usize| self.merged().map_or(filter, |merged| merged.scan_of[filter]);

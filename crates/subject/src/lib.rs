@@ -24,7 +24,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod effort;
 pub mod filters;
 #[cfg_attr(not(feature = "fuzz"), doc(hidden))]
@@ -32,7 +31,6 @@ pub mod fuzz;
 pub mod index;
 pub mod matches;
 pub mod names;
-#[doc(hidden)]
 pub mod routable;
 pub mod subject;
 pub mod sublist;

@@ -36,7 +36,6 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
 
 /// Decodes the value of a subject attribute from its ASN.1 tag and content. Returns `None` if it is not a valid string.
 #[must_use]
-#[doc(hidden)]
 pub fn attribute_text(tag: u32, content: &[u8]) -> Option<String> {
     match Tag(tag) {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {

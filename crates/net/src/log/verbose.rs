@@ -20,7 +20,6 @@ macro_rules! trace {
     ($($text:tt)+) => { $crate::log_verbose!(::tracing::Level::TRACE, $($text)+) };
 }
 
-#[doc(hidden)]
 #[macro_export]
 macro_rules! log_verbose {
     ($level:expr, $($text:tt)+) => {

@@ -203,7 +203,6 @@ pub struct RouteInfo {
     /// Whether it accepts raft channels on its route and gateway ports, requested by [`RouteConnect::nj_raft_name`].
     /// Only Natterjack sends it.
     #[serde(skip_serializing_if = "is_default")]
-    #[doc(hidden)]
     pub nj_raft_channels: bool,
     /// Addresses like [`Self::nj_raft`] of its cluster's other servers, by server name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -217,14 +216,11 @@ pub struct RouteInfo {
     pub nj_accounts: Vec<String>,
     /// Whether it traces messages that come from other servers. Only Natterjack sends it; on nats-server, `proto` says so.
     #[serde(skip_serializing_if = "is_default")]
-    #[doc(hidden)]
     pub nj_trace: bool,
     /// Whether its interest in `$JS.API.>` excludes pulls and direct gets, which it announces separately. Only Natterjack sends it.
     #[serde(skip_serializing_if = "is_default")]
-    #[doc(hidden)]
     pub nj_api_interest: bool,
     /// Whether it enforces the grants in a request's `Natterjack-Caller` header. Only Natterjack sends it.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_grants: bool,
     /// Whether it reads and removes the header `Natterjack-Requester` of an API request. Only Natterjack sends it.
@@ -301,7 +297,6 @@ pub struct RouteConnect {
     pub gateway: String,
     /// The server's name, if the connection is to carry raft traffic after its login. Only Natterjack sends it.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[doc(hidden)]
     pub nj_raft_name: String,
 }
 

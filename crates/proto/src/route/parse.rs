@@ -47,7 +47,7 @@ pub struct Forwarded<'a> {
 pub struct Queues<'a>(&'a [u8]);
 
 impl<'a> Queues<'a> {
-    #[doc(hidden)]
+    /// Wraps `names` as they stand in a protocol line.
     #[must_use]
     pub const fn new(names: &'a [u8]) -> Self {
         Self(names)

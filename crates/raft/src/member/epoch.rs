@@ -59,7 +59,6 @@ impl EpochFence {
     }
 }
 
-#[doc(hidden)]
 impl<Rt: AsyncRuntime> Member<Rt> {
     /// The epoch of this member's vote.
     #[must_use]

@@ -43,7 +43,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// A leader with a recovering voter also sends a heartbeat, since an idle group has no other traffic that would
     /// report the end of the recovery.
     #[must_use]
-    #[doc(hidden)]
     pub fn ready_voters(&self) -> BTreeSet<ServerId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = &metrics.membership_config;

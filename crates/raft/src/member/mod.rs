@@ -44,7 +44,6 @@ use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 
 pub use change::ChangeError;
-#[doc(hidden)]
 pub use epoch::epoch_of;
 pub use leadership::elections::{ElectionAction, Elections, Liveness};
 pub use log::applied_state::AppliedState;
@@ -55,7 +54,6 @@ pub use replication::network::{Channel, Transport};
 pub use reporter::{Event, Inbox, Payload, ProposalId, Refusal};
 pub use settings::LEASE_MS;
 pub use stand_in::agree as agree_for_lost;
-#[doc(hidden)]
 pub use stand_in::report_lost;
 pub use status::{NeedsSnapshot, Status};
 
@@ -257,7 +255,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Enables lazy replication for as long as no follower serves reads. Followers check [`Self::read_floor`] first.
-    #[doc(hidden)]
     pub fn set_lazy_until_read(&self) {
         self.lazy_replication.set(Mode::UntilRead);
     }
@@ -322,14 +319,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Time to add to a commit timeout: twice what peers recently took to store entries, and at most 10 s.
     #[must_use]
-    #[doc(hidden)]
     pub fn answer_delay(&self) -> Duration {
         self.voter.voting.lock().answer_delay()
     }
 
     /// Whether this member started with a stored vote, and so has taken part in its group before.
     #[must_use]
-    #[doc(hidden)]
     pub const fn has_restarted(&self) -> bool {
         self.has_restarted
     }
@@ -337,7 +332,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Whether the driver has been the leader, or has applied what was committed when a leader first contacted this
     /// member. Later entries do not count, or a member of a busy group would never catch up.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
         if self.reporter.leader_term().is_some() {
             self.catch_up_to.store(0, Ordering::Relaxed);
@@ -353,20 +347,17 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Lets a recovering member vote for candidates whose log reaches `longest`, the end of the longest log of any
     /// replica. `None` revokes the permission.
-    #[doc(hidden)]
     pub fn permit_votes(&self, longest: Option<Position>) {
         self.recovery.set_longest(longest);
     }
 
     /// The last entry of the log.
-    #[doc(hidden)]
     #[must_use]
     pub fn last(&self) -> Option<Position> {
         self.recovery.last()
     }
 
     /// The first commit index that this member received from a leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_commit(&self) -> Option<u64> {
         Some(self.catch_up_to.load(Ordering::Relaxed)).filter(|at| (1..u64::MAX).contains(at))

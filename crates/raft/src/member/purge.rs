@@ -27,7 +27,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Like [`Self::force_purge`] at the last recorded checkpoint.
-    #[doc(hidden)]
     pub fn force_purge_last_checkpoint(&self) {
         let checkpoint = self.machine.checkpoint.lock().clone();
         self.force_purge(checkpoint);

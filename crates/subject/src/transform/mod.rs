@@ -2,7 +2,6 @@
 //!
 //! The functions, accepted syntax and error texts match what `nats-server -t` reports for `mappings`.
 
-#[doc(hidden)]
 pub mod account;
 mod apply;
 mod parse;

@@ -216,14 +216,12 @@ impl Elections {
     }
 
     /// Resets pause detection, so that the time for which an idle group was not polled does not count as a process pause.
-    #[doc(hidden)]
     pub const fn on_wake(&mut self, now: Duration) {
         self.last_poll = Some(now);
     }
 
     /// Records a stall of this process that the caller's clock leaves out. A leader then steps down only if another server
     /// claims the group, so a cluster that stalls as a whole keeps its leaders.
-    #[doc(hidden)]
     pub const fn on_stall(&mut self, now: Duration) {
         self.stall = Some((self.term, now));
     }

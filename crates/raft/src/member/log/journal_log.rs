@@ -172,7 +172,6 @@ impl JournalLog {
     ///
     /// # Errors
     /// When the disk fails.
-    #[doc(hidden)]
     pub async fn erase(&self) -> io::Result<()> {
         self.restart(Position::default());
         self.update_vote(

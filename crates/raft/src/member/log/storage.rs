@@ -99,19 +99,16 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>>;
 
     /// The log in the journal, if that is where it is. Only such a log can be repaired.
-    #[doc(hidden)]
     fn journal(&self) -> Option<&super::journal_log::JournalLog> {
         None
     }
 
     /// Whether the disk is full, so that writes may be waiting for space.
-    #[doc(hidden)]
     fn is_full(&self) -> bool {
         false
     }
 
     /// Whether a read from index `from` on has to wait for a disk.
-    #[doc(hidden)]
     fn read_blocks(&self, _from: LogIndex) -> bool {
         false
     }

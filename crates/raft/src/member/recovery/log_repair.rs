@@ -207,7 +207,6 @@ impl Peer {
     }
 }
 
-#[doc(hidden)]
 impl<Rt: AsyncRuntime> Member<Rt> {
     /// Whether the log has entries that this member cannot use yet.
     #[must_use]

@@ -27,7 +27,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Records that a read waits for a commit. The leader then sends commit updates without their usual delay.
-    #[doc(hidden)]
     pub fn report_waiting_read(&self) {
         self.has_waiting_reads.store(true, Ordering::Relaxed);
     }
@@ -51,7 +50,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Like [`Self::request_heartbeat`], for a member that has not heard from its `leader` yet.
-    #[doc(hidden)]
     pub fn request_heartbeat_from(&self, leader: ServerId) {
         let recovery = Arc::clone(&self.recovery);
         drop(Rt::spawn(async move {

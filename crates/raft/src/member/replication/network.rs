@@ -44,7 +44,6 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
     /// Whether the member's owner finds the longest log after a data loss, and reports it through
     /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows.
-    #[doc(hidden)]
     fn is_recovery_managed(&self) -> bool {
         false
     }

@@ -44,14 +44,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// The entry that a read on this follower must wait for, besides those in its log. `None` if the leader may have
     /// delayed entries, so that the read must wait for [`Self::prepare_reads`].
-    #[doc(hidden)]
     #[must_use]
     pub fn read_floor(&self) -> Option<LogIndex> {
         self.granted_floor(2 * RENEWAL_AGE)
     }
 
     /// Whether a follower that serves reads should run [`Self::prepare_reads`] now.
-    #[doc(hidden)]
     #[must_use]
     pub fn should_prepare_reads(&self) -> bool {
         self.granted_floor(RENEWAL_AGE).is_none()
@@ -59,7 +57,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Suspends lazy replication, here and on the leader, and learns the [`Self::read_floor`]. If the leader has failed,
     /// this waits for the next one, which has every acknowledged entry.
-    #[doc(hidden)]
     pub async fn prepare_reads(&self) {
         self.lazy_replication.suspend(self.voter.voting.now());
         self.voter.close_tail();

@@ -46,6 +46,7 @@ pub use dial::dial_error_text;
 pub use messages::encode_permissions;
 pub(crate) use messages::{forward, remote_sub_key, to_routed};
 pub(crate) use read_loop::{LinkHandler, read_loop};
+pub use remote::TooOld;
 
 /// Buffer space reserved for a read during the handshake, in bytes.
 const HANDSHAKE_READ_BYTES: usize = 256;

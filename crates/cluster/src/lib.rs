@@ -20,10 +20,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 pub use node::{Disposal, LocalReplica, Node, Notice, Service, Settings, Task};
-pub use peer::{
-    LEVEL_CONSUMER_SETTINGS, LEVEL_CONSUMERS, LEVEL_INCOMING, LEVEL_MQTT5, LEVEL_RECOVERY, LEVEL_REPAIR,
-    LEVEL_TIERS, LEVEL_UNITS, LEVEL_WORKERS, Peer,
-};
+pub use peer::{LEVEL_MIN, LEVEL_MIN as LEVEL_WORKERS, LEVEL_UNITS, Peer};
 
 /// The background tasks of a server, with names for the log. They end when `node` is dropped.
 pub fn tasks<N: Node>(node: &Arc<N>, events: meta::Events) -> [(&'static str, BoxFuture<'static, ()>); 6] {

@@ -199,10 +199,4 @@ pub trait Node: Send + Sync + 'static {
         let peers = self.peers().into_iter();
         peers.filter(|peer| peer.is_online).map(|peer| peer.id).collect()
     }
-
-    /// Whether the reconciler [recovers](crate::reconcile::recovery) streams. While a server of an earlier version is
-    /// online, the raft members do so themselves, by that version's rules.
-    fn manages_recovery(&self) -> bool {
-        crate::membership::quorum::manages_recovery(&self.peers())
-    }
 }

@@ -5,23 +5,8 @@ use std::time::Duration;
 
 use natterjack_raft::member::ServerId;
 
-/// The protocol level that introduced consumer groups, and consumer tombstones in the meta state.
-pub const LEVEL_CONSUMERS: u32 = 2;
-/// The protocol level from which servers compare their copies of a stream, for an import or a recovery.
-pub const LEVEL_RECOVERY: u32 = 3;
-
-/// The protocol level that introduced order per key and dead letters, whose records earlier versions cannot read.
-pub const LEVEL_CONSUMER_SETTINGS: u32 = 4;
-/// The protocol level from which servers supply single messages and entries for a repair.
-pub const LEVEL_REPAIR: u32 = 5;
-/// The protocol level from which consumers record their workers, locks and redriven messages.
-pub const LEVEL_WORKERS: u32 = 6;
-/// The protocol level that introduced incoming streams, to which earlier versions would apply limits.
-pub const LEVEL_INCOMING: u32 = 7;
-/// The protocol level that introduced MQTT 5, and MQTT sessions with one consumer.
-pub const LEVEL_MQTT5: u32 = 8;
-/// The protocol level that introduced tiered storage, whose entries and stubs earlier versions cannot read.
-pub const LEVEL_TIERS: u32 = 9;
+/// The protocol level of version 0.1.3. A server below it is refused.
+pub const LEVEL_MIN: u32 = 9;
 /// The protocol level from which settings may have weeks, fractions of days and groups of digits.
 pub const LEVEL_UNITS: u32 = 10;
 

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use natterjack_cluster::{LEVEL_CONSUMER_SETTINGS, LEVEL_UNITS, LEVEL_WORKERS};
+use natterjack_cluster::LEVEL_UNITS;
 use natterjack_jetstream::ConsumerView;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::extensions::metadata::{Asset, Metadata, first_in_newer_notation, is_changed, is_off};
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, POLICY_PREFIX, PREFIX};
-use natterjack_jsapi::extensions::{
-    DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ON_DISCONNECT, ORDER_BY, OnDeadLetter,
-};
+use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, ON_DEAD_LETTER, ORDER_BY, OnDeadLetter};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_ordering::loops::{self, Search};
@@ -26,22 +24,6 @@ use crate::rights::Rights;
 
 /// How long the search for a loop waits for the consumers of another stream.
 const CONSUMERS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Checks that every server of the cluster can follow the log of a consumer with `config`.
-pub(crate) fn check_versions(host: &Host, config: &ConsumerConfig) -> Result<(), String> {
-    for (key, _) in ConsumerSettings::effective(config).entries() {
-        let level = match key {
-            ON_DEAD_LETTER | ON_DISCONNECT | DEAD_LETTER_EXPIRED => LEVEL_WORKERS,
-            _ => LEVEL_CONSUMER_SETTINGS,
-        };
-        if let Some(server) = host.server_before(level) {
-            return Err(format!(
-                "{key}: not available until the server {server:?} is upgraded"
-            ));
-        }
-    }
-    Ok(())
-}
 
 /// Checks that every server of the cluster can parse the settings that a request for a stream or consumer changes.
 pub(crate) fn check_notation(host: &Host, stored: Option<&Metadata>, new: &Metadata) -> Result<(), String> {
@@ -73,7 +55,6 @@ pub(crate) fn check_requested(
     config: &ConsumerConfig,
     before: Option<&str>,
 ) -> Result<(), ApiError> {
-    check_versions(&account.jetstream.host, config).map_err(errors::consumer_invalid_policy)?;
     match ConsumerSettings::effective(config)
         .dead_letter
         .filter(|subject| before != Some(subject))
@@ -191,7 +172,6 @@ pub(crate) fn check_restored(
 ) -> Result<(), ApiError> {
     let invalid = |why: String| errors::stream_restore(format_args!("consumer {name:?}: {why}"));
     let host = &account.jetstream.host;
-    check_versions(host, config).map_err(invalid)?;
     let active = host.broker.config.load();
     let policies = StreamPolicies {
         policies: active.consumer_policies.as_deref().unwrap_or_default(),

@@ -11,7 +11,6 @@ use arc_swap::ArcSwapOption;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::system;
 use natterjack_config::Options;
-use natterjack_jsapi::{ApiError, errors};
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
 
@@ -122,15 +121,6 @@ impl Host {
         };
         let is_upgraded = |id| peers.iter().any(|peer| peer.id == id && peer.level >= level);
         members.into_iter().all(is_upgraded) && self.server_before(level).is_none()
-    }
-
-    /// Refuses a request that needs protocol `level` while a member of the cluster runs an earlier version.
-    pub(crate) fn require_level(&self, level: u32) -> Result<(), ApiError> {
-        self.server_before(level).map_or(Ok(()), |server| {
-            Err(errors::stream_general(format_args!(
-                "not available until the server {server:?} is upgraded"
-            )))
-        })
     }
 
     /// The name of a member of the cluster that runs a version below protocol `level`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_cluster::membership::{identity, quorum};
+use natterjack_cluster::membership::identity;
 use natterjack_raft::member::{Channel, ServerId, Transport};
 use tokio::time::timeout;
 
@@ -120,6 +120,6 @@ impl Transport for PeerTransport {
     }
 
     fn is_recovery_managed(&self) -> bool {
-        natterjack_cluster::driver::is_stream(self.group) && quorum::manages_recovery(&self.peers.all())
+        natterjack_cluster::driver::is_stream(self.group)
     }
 }

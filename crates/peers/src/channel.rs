@@ -77,7 +77,10 @@ impl RaftChannel {
     ) -> Result<Self, HelloError> {
         let peer = peers.on_hello(hello)?;
         let session = Arc::new(session);
-        peers.sessions.lock().insert(peer, hello, kind, &session);
+        peers
+            .sessions
+            .lock()
+            .insert(peer, hello.incarnation, kind, &session);
         Ok(Self {
             peers: Arc::clone(peers),
             peer,

@@ -36,7 +36,7 @@ impl Peers {
     pub(super) fn check_clock(&self, from: ServerId, heartbeat: &Heartbeat) {
         let is_fresh =
             round_trips::measure(heartbeat, self.uptime()).is_some_and(|time| time < ROUND_TRIP_MAX);
-        if heartbeat.wall_ns == 0 || !is_fresh {
+        if !is_fresh {
             return;
         }
         let (mono_ns, ahead_ns) = (clock::mono(), heartbeat.wall_ns.saturating_sub(clock::wall().0));

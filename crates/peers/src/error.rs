@@ -1,5 +1,6 @@
 //! Why the transport does not start, and why it refuses a channel.
 
+use natterjack_broker::link::TooOld;
 use natterjack_net::listen::BindError;
 use tonic::Status;
 
@@ -19,6 +20,8 @@ pub(crate) enum HelloError {
     WrongIdentity { claimed: String, name: String },
     #[error("another server is named {0:?}")]
     DuplicateName(String),
+    #[error(transparent)]
+    TooOld(TooOld),
     #[error("too many servers")]
     TooManyServers,
 }

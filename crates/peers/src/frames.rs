@@ -8,8 +8,8 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Maximum frame size: a payload of 64 MiB with its envelope, which a legacy channel carries in one frame.
-pub(super) const MESSAGE_BYTES_MAX: usize = 65 << 20;
+/// Maximum frame size: the largest piece of a body, with room for its envelope.
+pub(super) const MESSAGE_BYTES_MAX: usize = super::pieces::PIECE_BYTES + (1 << 20);
 /// Maximum body of a call or reply: an atomic batch of 256 MiB, plus its framing and the entries that are sent with it.
 pub(super) const BODY_BYTES_MAX: usize = 384 << 20;
 /// The HTTP/2 flow control window.
@@ -91,7 +91,7 @@ pub(super) struct Heartbeat {
     /// The id that the sender's cluster got at its bootstrap.
     #[prost(fixed64, tag = "13")]
     pub(super) cluster_id: u64,
-    /// The sender's wall clock, or 0 from an earlier version.
+    /// The sender's wall clock.
     #[prost(sfixed64, tag = "14")]
     pub(super) wall_ns: i64,
     /// Whether the sender has streams, and counts the receiver as a member of its cluster.

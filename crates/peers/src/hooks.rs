@@ -1,16 +1,13 @@
 //! Answers the calls of routes, gateways and leaf nodes into the peer transport.
 
-use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use natterjack_broker::link::ServerLink;
-use natterjack_broker::link::raft_channel::{Identity, NewConnection, Path, PeerHooks};
+use natterjack_broker::link::raft_channel::{Identity, Path, PeerHooks};
 use natterjack_net::listen;
 
-use super::session::Role;
 use super::{LostHubGuard, Peers};
-use crate::connect::legacy;
 
 impl PeerHooks for Peers {
     fn advertised_address(&self, host: &str, port: u16) -> String {
@@ -39,18 +36,6 @@ impl PeerHooks for Peers {
 
     fn serve_channel(self: Arc<Self>, link: ServerLink, caller: Identity) -> BoxFuture<'static, ()> {
         Box::pin(async move { self.serve(link, caller).await })
-    }
-
-    fn serve_legacy(
-        self: Arc<Self>,
-        connection: NewConnection,
-        needs_ok: bool,
-    ) -> BoxFuture<'static, io::Result<()>> {
-        Box::pin(async move { legacy::serve(&self, connection, needs_ok).await })
-    }
-
-    fn close_legacy_channels(&self) {
-        self.sessions.lock().close_where(Role::is_legacy);
     }
 
     fn mark_hub_lost(self: Arc<Self>, account: &str) -> Box<dyn Send> {

@@ -40,6 +40,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use natterjack_broker::broker::Broker;
+use natterjack_broker::link::TooOld;
 use natterjack_broker::link::leaf::extension::Extension;
 use natterjack_broker::link::raft_channel::Path;
 use natterjack_broker::link::route::{self, Cluster};
@@ -309,7 +310,7 @@ impl Peers {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.sessions.lock().close_where(|_| true);
+        self.sessions.lock().close_all();
         *self.groups.lock() = scheduler::Registrations::default();
         let handlers = std::mem::take(&mut *self.handlers.lock());
         drop(handlers);
@@ -550,8 +551,11 @@ impl Peers {
             .set_round_trip(from, incarnation, round_trip);
     }
 
-    /// Records a new channel to the server of `hello`. Fails if another server has that name.
+    /// Records a new channel to the server of `hello`. Fails if that server is too old, or another one has its name.
     fn on_hello(&self, hello: &Hello) -> Result<ServerId, HelloError> {
+        if hello.level < natterjack_cluster::LEVEL_MIN {
+            return Err(HelloError::TooOld(TooOld(hello.name.clone())));
+        }
         if hello.name == self.local.name {
             return Err(HelloError::DuplicateName(hello.name.clone()));
         }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use super::frames::{BODY_BYTES_MAX, Frame, Item};
 
 /// Largest body that is sent in one frame.
-const PIECE_BYTES: usize = 16 << 20;
+pub(super) const PIECE_BYTES: usize = 16 << 20;
 
 /// Splits the next piece off the body of `frame`, unless the rest fits in one frame.
 pub(super) fn split_off(frame: &mut Frame) -> Option<Frame> {

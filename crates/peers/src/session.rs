@@ -12,7 +12,7 @@ use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::frames::{BODY_BYTES_MAX, Frame, Item, MESSAGE_BYTES_MAX};
+use super::frames::{BODY_BYTES_MAX, Frame, Item};
 use super::pieces;
 
 /// Maximum number of frames that wait to be written.
@@ -32,20 +32,11 @@ struct Queued {
 
 type PendingCalls = HashMap<u64, oneshot::Sender<io::Result<Bytes>>>;
 
-/// Which server opened a channel, and with which handshake.
+/// Which server opened a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Dialled,
     Accepted,
-    LegacyDialled,
-    /// Carries only the calls of the other server.
-    LegacyAccepted,
-}
-
-impl Role {
-    pub(super) const fn is_legacy(self) -> bool {
-        matches!(self, Self::LegacyDialled | Self::LegacyAccepted)
-    }
 }
 
 /// Sends frames on an open channel, and matches replies to calls.
@@ -107,7 +98,7 @@ impl Session {
                     ready!(pin!(tokio::task::yield_now()).poll(context));
                 }
             }
-            if let Some(Queued { frame, .. }) = unfinished.as_mut().filter(|_| !role.is_legacy())
+            if let Some(Queued { frame, .. }) = unfinished.as_mut()
                 && let Some(piece) = pieces::split_off(frame)
             {
                 return Poll::Ready(Some(piece));
@@ -141,12 +132,7 @@ impl Session {
     /// Sends `item` and waits for the reply. The caller must apply a timeout.
     pub(super) async fn call(&self, item: Item) -> io::Result<Bytes> {
         let bytes = item.body_len();
-        let bytes_max = if self.role.is_legacy() {
-            MESSAGE_BYTES_MAX - 1024
-        } else {
-            BODY_BYTES_MAX
-        };
-        if bytes > bytes_max {
+        if bytes > BODY_BYTES_MAX {
             let text = "the request is too large for the other server";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }

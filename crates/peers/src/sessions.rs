@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use natterjack_raft::member::{Channel, ServerId};
 
-use super::frames::Hello;
 use super::session::{Role, Session};
 
 /// The channels to one incarnation of a server: at most one for each kind and role.
 struct PeerSessions {
-    hello: Hello,
+    incarnation: u64,
     sessions: Vec<(Channel, Arc<Session>)>,
 }
 
@@ -20,19 +19,19 @@ pub(super) struct Sessions(HashMap<ServerId, PeerSessions>);
 
 impl Sessions {
     /// Adds a channel to `peer`. Closes the channel that it replaces, and all channels to an earlier incarnation.
-    pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, kind: Channel, session: &Arc<Session>) {
+    pub(super) fn insert(&mut self, peer: ServerId, incarnation: u64, kind: Channel, session: &Arc<Session>) {
         let entry = self.0.entry(peer).or_insert_with(|| PeerSessions {
-            hello: hello.clone(),
+            incarnation,
             sessions: Vec::new(),
         });
-        let has_restarted = entry.hello.incarnation != hello.incarnation;
+        let has_restarted = entry.incarnation != incarnation;
         let is_replaced = |(other_kind, other): &mut (Channel, Arc<Session>)| {
             has_restarted || (*other_kind == kind && other.role == session.role)
         };
         for (_, replaced) in entry.sessions.extract_if(.., is_replaced) {
             replaced.close();
         }
-        entry.hello.clone_from(hello);
+        entry.incarnation = incarnation;
         entry.sessions.push((kind, Arc::clone(session)));
     }
 
@@ -47,26 +46,13 @@ impl Sessions {
     /// other server's calls when both servers can dial.
     pub(super) fn for_calls(&self, peer: ServerId, kind: Channel) -> Option<Arc<Session>> {
         let sessions = self.0.get(&peer)?.sessions.iter();
-        let usable =
-            sessions.filter(|(other, session)| *other == kind && session.role != Role::LegacyAccepted);
+        let usable = sessions.filter(|(other, _)| *other == kind);
         let (_, best) = usable.min_by_key(|(_, session)| session.role == Role::Accepted)?;
         Some(Arc::clone(best))
     }
 
-    /// The servers that this server has dialled with the legacy handshake.
-    pub(super) fn legacy_servers(&self) -> impl Iterator<Item = &Hello> {
-        let is_legacy = |(_, session): &(Channel, Arc<Session>)| session.role == Role::LegacyDialled;
-        let legacy = self
-            .0
-            .values()
-            .filter(move |entry| entry.sessions.iter().any(is_legacy));
-        legacy.map(|entry| &entry.hello)
-    }
-
-    /// Closes the channels whose role `should_close` selects.
-    pub(super) fn close_where(&self, should_close: impl Fn(Role) -> bool) {
-        let sessions = self.0.values().flat_map(|entry| &entry.sessions);
-        for (_, session) in sessions.filter(|(_, session)| should_close(session.role)) {
+    pub(super) fn close_all(&self) {
+        for (_, session) in self.0.values().flat_map(|entry| &entry.sessions) {
             session.close();
         }
     }
@@ -77,12 +63,8 @@ mod tests {
     use super::*;
 
     fn add(sessions: &mut Sessions, incarnation: u64, role: Role) -> Arc<Session> {
-        let hello = Hello {
-            incarnation,
-            ..Hello::default()
-        };
         let session = Arc::new(Session::new(role).0);
-        sessions.insert(1, &hello, Channel::Bulk, &session);
+        sessions.insert(1, incarnation, Channel::Bulk, &session);
         session
     }
 
@@ -93,8 +75,6 @@ mod tests {
     #[test]
     fn calls_take_a_dialled_channel_or_else_an_accepted_one() {
         let mut sessions = Sessions::default();
-        add(&mut sessions, 1, Role::LegacyAccepted);
-        assert_eq!(chosen(&sessions), None, "a legacy server handles no calls there");
         add(&mut sessions, 1, Role::Accepted);
         let dialled = add(&mut sessions, 1, Role::Dialled);
         assert_eq!(chosen(&sessions), Some(Role::Dialled));
@@ -104,12 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_server_leaves_no_legacy_channel() {
+    fn a_channel_closes_those_that_it_replaces() {
         let mut sessions = Sessions::default();
-        let legacy = add(&mut sessions, 1, Role::LegacyDialled);
-        assert_eq!(sessions.legacy_servers().count(), 1);
+        let before_restart = add(&mut sessions, 1, Role::Dialled);
         let first = add(&mut sessions, 2, Role::Accepted);
-        assert!(legacy.is_closed() && sessions.legacy_servers().count() == 0);
+        assert!(before_restart.is_closed());
         let second = add(&mut sessions, 2, Role::Accepted);
         assert!(first.is_closed() && !second.is_closed());
     }

@@ -16,7 +16,7 @@ use super::channel::RaftChannel;
 use super::frames::Item;
 use super::session::{Role, Session};
 use super::*;
-use crate::connect::accept::{self, Caller};
+use crate::connect::accept;
 use crate::connect::client;
 
 /// An in-memory log whose writes complete immediately.
@@ -116,13 +116,13 @@ fn identity(name: &str) -> Identity {
 /// A connection to `to`, on which the server `login` has logged in.
 fn logged_in(to: &Arc<Peers>, login: &str) -> DuplexStream {
     let (ours, theirs) = duplex(1 << 20);
-    let caller = Caller::LoggedIn(identity(login));
+    let caller = identity(login);
     tokio::spawn(accept::serve(Arc::clone(to), theirs, login.to_owned(), caller));
     ours
 }
 
 async fn open(from: &Arc<Peers>, stream: DuplexStream, to: &str, kind: Channel) -> io::Result<RaftChannel> {
-    client::open(from, stream, &identity(to), kind, Role::Dialled).await
+    client::open(from, stream, &identity(to), kind).await
 }
 
 /// Connects each pair of servers. Only one side dials.
@@ -303,24 +303,19 @@ async fn a_server_asks_for_votes_only_in_its_own_name() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_legacy_handshake_admits_only_the_dialled_incarnation() {
+#[tokio::test]
+async fn a_server_below_the_oldest_level_is_refused_with_the_version_to_upgrade_to() {
     let (a, old) = (peers(local_info("a")), peers(local_info("old")));
-    assert_eq!(a.legacy_caller(&old.hello()), None);
-    let server = identity("old");
-    let channel = client::open(
-        &a,
-        logged_in(&old, "a"),
-        &server,
-        Channel::Quick,
-        Role::LegacyDialled,
-    )
-    .await;
-    assert_eq!(a.legacy_caller(&old.hello()), Some(server));
-    let impostor = peers(local_info("old"));
-    assert_eq!(a.legacy_caller(&impostor.hello()), None);
-    drop(channel);
-    assert_eq!(a.legacy_caller(&old.hello()), None);
+    let hello = |level| Hello { level, ..old.hello() };
+    for level in 0..natterjack_cluster::LEVEL_MIN {
+        let refused = a.on_hello(&hello(level)).unwrap_err().to_string();
+        assert!(
+            refused.contains("\"old\"") && refused.contains("0.1.3"),
+            "{refused}"
+        );
+    }
+    assert_eq!(a.all().len(), 1, "it is no peer");
+    assert_eq!(a.on_hello(&hello(natterjack_cluster::LEVEL_MIN)), Ok(old.me()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -28,7 +28,6 @@ use prost::Message;
 
 use crate::member::AppliedState;
 
-
 /// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size. Stubs count with their size
 /// in the receiver's memory.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -178,7 +177,7 @@ pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
     chunk
 }
 
-/// Earlier versions refuse such a run, since its count does not match.
+/// A count of 0 marks a run of stubs.
 fn run_of_stubs(first: Seq, mut packer: Packer) -> Run {
     Run {
         first: first.0,

@@ -126,7 +126,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     ocsp::staple::spawn_refresh_tasks(broker, staplers);
     broker.remote_tls.clear();
     if let Some(cluster) = broker.cluster.get() {
-        route::reload_tls(broker, cluster, tls.routes);
+        route::reload_tls(cluster, tls.routes);
     }
     if let Some((gateways, block)) = broker.gateways.get().zip(updated.gateways.as_ref()) {
         gateways.tls.store(Arc::new(tls.gateways));

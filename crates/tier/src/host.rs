@@ -115,11 +115,6 @@ pub trait Host: Send + Sync {
     /// # Errors
     /// This server lacks it, or the account may not use it.
     fn tier(&self, name: &str) -> Result<Tier<Self::Bucket>, Error>;
-    /// Checks that every member of the cluster can apply the entries of a tier.
-    ///
-    /// # Errors
-    /// One runs an earlier version.
-    fn check_members(&self) -> Result<(), Error>;
     /// Checks that the tier's bucket has conditional writes.
     fn check_bucket(&self, tier: &str) -> impl Future<Output = Result<(), Error>> + Send;
     /// Checks that the account may store `bytes` more in the tier.

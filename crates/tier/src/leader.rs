@@ -90,7 +90,6 @@ fn adjustment(host: &impl Host, view: &View) -> Result<Option<Change>, Error> {
         let Some(tier) = view.wanted.tier.clone() else {
             return Ok(None);
         };
-        host.check_members()?;
         host.tier(&tier)?;
         let id = format!("{:016x}", host.random());
         let folder = names::folder(host.account(), &view.name, &id);

@@ -14,6 +14,7 @@ use natterjack_net::socket::keepalive::Keepalive;
 use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 
+use super::Refused;
 use crate::account::Account;
 use crate::active_config::activation;
 use crate::broker::Broker;
@@ -138,13 +139,32 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
     }
 }
 
+/// The server with this name is older than the oldest Natterjack version that this one works with.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "server {0:?} is too old for this cluster: first upgrade all servers to Natterjack 0.1.3 (commit 84b40c44)"
+)]
+pub struct TooOld(pub String);
+
+/// Refuses a route or gateway from a Natterjack server that is [`TooOld`], which shows in that it enforces no grants.
+pub(crate) fn check_version(info: &RouteInfo) -> Result<(), Refused> {
+    if info.is_natterjack() && !info.nj_grants {
+        let error = TooOld(info.server_name.clone());
+        return Err(Refused::with_error(
+            error.to_string(),
+            CloseReason::ProtocolViolation,
+        ));
+    }
+    Ok(())
+}
+
 /// Records on `conn`, a route or gateway, the features that the remote server announces in `info`.
 pub(crate) fn record_features(broker: &Broker, conn: &Conn, info: &RouteInfo) {
     conn.set_supports_tracing(supports_tracing(info.proto));
     conn.set_checks_grants(info.nj_grants);
     conn.reads_requester.store(info.nj_requester, Ordering::Relaxed);
     // Natterjack servers need headers for their own requests, whatever their clients may use.
-    conn.set_headers(info.nj_trace || (info.headers && !broker.options.no_header_support));
+    conn.set_headers(info.is_natterjack() || (info.headers && !broker.options.no_header_support));
 }
 
 /// The timers of a connection to another server.

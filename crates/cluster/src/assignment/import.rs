@@ -15,7 +15,7 @@ use natterjack_subject::collides;
 
 use crate::rpc::{self, ask_all, ask_meta_leader};
 use crate::runtime::sleep;
-use crate::{LEVEL_RECOVERY, LocalReplica as _, Node};
+use crate::{LocalReplica as _, Node};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -108,7 +108,7 @@ async fn try_import<N: Node>(node: &N, standalone: &Assignment) -> Result<(), St
 async fn has_longest_copy<N: Node>(node: &N, standalone: &Assignment) -> bool {
     let (mut servers, cluster) = (node.meta().status().members.all(), node.settings().cluster);
     for peer in node.peers() {
-        if peer.is_before(LEVEL_RECOVERY) || (peer.level > 0 && peer.cluster != cluster) {
+        if peer.level > 0 && peer.cluster != cluster {
             servers.remove(&peer.id);
         } else if peer.is_online && peer.has_jetstream {
             servers.insert(peer.id);

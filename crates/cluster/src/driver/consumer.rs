@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_jetstream::consumer::INITIAL_LOG_ID;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{Effects, GroupEvent, GroupKey, Now, StreamGroup};
 use natterjack_raft::Member;
 use natterjack_raft::member::{
@@ -16,8 +15,8 @@ use natterjack_raft::member::{
 use natterjack_store::{EntryBody, LogId, LogIndex};
 
 use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Started};
+use crate::Peer;
 use crate::runtime::{AsyncRuntime, ServerRuntime, save_checkpoint};
-use crate::{LEVEL_CONSUMERS, Peer};
 
 /// How long the members of a new group leave the election to its first server.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -48,25 +47,12 @@ pub const fn is_stream(number: u64) -> bool {
     number != crate::meta::META && stream_of(number).is_none()
 }
 
-/// The servers of a stream that may be members of its consumers' groups. Empty while one of them runs a version without
-/// such groups.
-pub fn group_servers(assigned: &Assigned, peers: &[Peer]) -> BTreeSet<ServerId> {
-    let is_old = |peer: &Peer| assigned.members.contains(&peer.id) && peer.is_before(LEVEL_CONSUMERS);
-    if peers.iter().any(is_old) {
-        return BTreeSet::new();
-    }
-    assigned.members.clone()
-}
-
 /// The `staying` servers on which a group may be created now, given the `members` of the stream's group.
 pub fn ready_servers(staying: &BTreeSet<ServerId>, members: &Members, peers: &[Peer]) -> BTreeSet<ServerId> {
-    // A server that has never sent a heartbeat may run an earlier version.
-    let known = peers
+    let is_settled = members.are_voting(staying);
+    peers
         .iter()
-        .filter(|peer| staying.contains(&peer.id) && peer.level > 0);
-    let is_settled = known.clone().count() == staying.len() && members.are_voting(staying);
-    known
-        .filter(|peer| is_settled && peer.is_online && !peer.should_not_lead)
+        .filter(|peer| is_settled && staying.contains(&peer.id) && peer.is_online && !peer.should_not_lead)
         .map(|peer| peer.id)
         .collect()
 }

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 pub use consumer::{
-    ConsumerBase, ConsumerDriver, ConsumerStartup, consumer_group_number, group_servers, is_stream,
-    ready_servers, stream_of,
+    ConsumerBase, ConsumerDriver, ConsumerStartup, consumer_group_number, is_stream, ready_servers, stream_of,
 };
 use futures_util::future::BoxFuture;
 use natterjack_raft::Member;

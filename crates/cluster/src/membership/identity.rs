@@ -3,8 +3,8 @@
 //! exchange entries.
 //!
 //! A meta leader that finds no cluster id commits one before any other entry, which also migrates existing clusters. It
-//! is stored as a template of the account with the empty name: earlier versions keep that in their snapshots, whereas
-//! they would stop at a new kind of entry. The id is odd if the cluster had streams before, and even otherwise.
+//! is stored as a template of the account with the empty name.
+//! The id is odd if the cluster had streams before, and even otherwise.
 
 use std::io;
 

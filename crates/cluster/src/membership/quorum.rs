@@ -12,20 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use natterjack_raft::member::{Liveness, Members, ServerId, Status, agree_for_lost, report_lost};
 
+use crate::Peer;
 use crate::driver::is_stream;
-use crate::{LEVEL_RECOVERY, Peer};
 
 /// Maximum duration of a rescue.
 pub const RESCUE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Silence after which a removed server counts as lost. A removed server that is still running hands over its replicas.
 pub const LOST_AFTER: Duration = Duration::from_secs(3);
-
-/// Whether all online servers take part in the recovery of streams.
-pub fn manages_recovery(peers: &[Peer]) -> bool {
-    !peers
-        .iter()
-        .any(|peer| peer.is_online && peer.is_before(LEVEL_RECOVERY))
-}
 
 /// The servers that an operator has declared lost.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +40,7 @@ impl Losses<'_> {
 
     /// Voters of `group` that count as agreeing.
     fn stand_ins(&self, group: u64, members: &Members) -> BTreeSet<ServerId> {
-        if is_stream(group) && manages_recovery(self.peers) {
+        if is_stream(group) {
             BTreeSet::new()
         } else if self.is_rescuing {
             in_rescue(members, &self.online())

@@ -10,7 +10,6 @@ use super::plan::{Job, Step, next_step};
 use super::recovery::LocalCopy;
 use super::repair::repair;
 use super::{POLL_INTERVAL, cleanup, opening, recovery, snapshots};
-use crate::driver::group_servers;
 use crate::rpc::{self, ask, ask_all, confirm};
 use crate::runtime::{sleep, timeout};
 use crate::{Disposal, LocalReplica as _, Node, Notice, Task};
@@ -119,9 +118,7 @@ async fn release<N: Node>(node: &N, assigned: &Assigned, replica: &N::Replica) -
     let replies = ask_all(node, &assigned.members, &rpc::LeadsWithout { group }).await;
     let (leader, _) = replies.into_iter().find(|(_, continues)| *continues)?;
     let mut disposal = Disposal::Delete;
-    if node.manages_recovery()
-        && let Some(member) = replica.member()
-    {
+    if let Some(member) = replica.member() {
         let LocalCopy::Replica(copy) = ask(node, leader, &rpc::Inspect { group, placed: 0 }).await?? else {
             return None;
         };
@@ -139,17 +136,14 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
     let (true, Some(member)) = (confirm(node, assigned).await, replica.member()) else {
         return Ok(());
     };
-    let mut peers = node.peers();
-    if !replica
-        .consumer_servers()
-        .is_subset(&group_servers(assigned, &peers))
-    {
+    if !replica.consumer_servers().is_subset(&assigned.members) {
         // Consumer groups need their servers until they have passed their last acks to the stream.
         sleep::<N::Rt>(POLL_INTERVAL).await;
         return recovery::recover(node, assigned.group, &replica).await;
     }
     let outcome = match next_step(node.me(), &member.status().members, &assigned.members) {
         Step::TransferLeadership => {
+            let mut peers = node.peers();
             peers.retain(|peer| assigned.members.contains(&peer.id));
             node.transfer_stream_leadership(replica, peers).await
         }

@@ -168,10 +168,7 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
     let is_ordinary = |assigned: &Assigned| {
         !has_moved(assigned) && !status.doubts && status.last.is_some() && !node.is_rescuing()
     };
-    let Some(assigned) = meta
-        .assigned(group)
-        .filter(|assigned| !is_ordinary(assigned) && node.manages_recovery())
-    else {
+    let Some(assigned) = meta.assigned(group).filter(|assigned| !is_ordinary(assigned)) else {
         return Ok(());
     };
     if !rpc::sync_with_leader(node).await {

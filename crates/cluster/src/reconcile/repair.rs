@@ -32,7 +32,7 @@ const COPIES_BYTES: usize = 16 << 20;
 /// Maximum number of ranges of sequences that an announcement names.
 const NAMED_RANGES_MAX: usize = 100;
 
-/// Asks for messages. It shares its service with snapshots, so earlier versions take it for an unknown upload.
+/// Asks for messages. It shares its service with snapshots, and differs from their requests by [`NO_UPLOAD`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Request {
     #[prost(uint64, tag = "1")]
@@ -233,11 +233,7 @@ pub(super) async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) 
         }
     } else if !is_partial {
         return announce_loss(node, group, replica, &wanted);
-    } else if !node
-        .peers()
-        .iter()
-        .any(|peer| peers.contains(&peer.id) && peer.is_online && peer.is_before(crate::peer::LEVEL_REPAIR))
-    {
+    } else {
         return Err("it has damaged messages, and the servers that may have them do not answer".into());
     }
     replace::<N>(

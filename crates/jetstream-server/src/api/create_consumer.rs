@@ -29,7 +29,7 @@ use super::cluster::forwarding::Forward;
 use super::stream_request::{ApiEvent, StreamApiRequest};
 use super::{ApiTask, Request};
 use crate::consumer_settings::{
-    check_complete, check_loops, check_notation, check_requested, check_target, check_versions, log_kept,
+    check_complete, check_loops, check_notation, check_requested, check_target, log_kept,
 };
 use crate::stream::outbox::Outbox;
 use crate::stream::task::consumer_creation::{Creation, propose_consumer, start_reader};
@@ -257,18 +257,15 @@ impl ConsumerCreation {
             self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }
         let limits = self.api.account.consumer_limits(&cx.group, &params.config)?;
-        let applies_policies = self.check_settings(cx, &mut params.config)?;
+        self.check_settings(cx, &mut params.config)?;
         let mut admitted = cx
             .group
             .admit_consumer(params, &limits, name, time::now(), &cx.outbox);
         if admitted.is_ok() {
             log_omitted(cx, &requested, &kept);
         }
-        if !applies_policies {
-            task.policies.retry();
-        }
         // Only now is a generated name known.
-        if applies_policies && let Ok(Admitted::Proposed(Command::ConsumerCreate(created))) = &mut admitted {
+        if let Ok(Admitted::Proposed(Command::ConsumerCreate(created))) = &mut admitted {
             cx.apply_policies(&created.name, &mut created.config);
         }
         let is_clustered = self.api.account.jetstream.cluster_node().is_some();
@@ -283,9 +280,8 @@ impl ConsumerCreation {
         }
     }
 
-    /// Checks the `natterjack.*` settings of `config`, and adds those of the policies. Returns `false` if policies have
-    /// to wait for the upgrade of another server; an existing consumer then keeps what they had set.
-    fn check_settings(&self, cx: &mut StreamContext, config: &mut ConsumerConfig) -> Result<bool, ApiError> {
+    /// Checks the `natterjack.*` settings of `config`, and adds those of the policies.
+    fn check_settings(&self, cx: &mut StreamContext, config: &mut ConsumerConfig) -> Result<(), ApiError> {
         config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
 
         let name = name_in(config).to_owned();
@@ -313,16 +309,7 @@ impl ConsumerCreation {
             ));
         }
         cx.apply_policies(&name, config);
-        let must_wait = check_versions(&cx.outbox.host, config).is_err();
-        if must_wait {
-            config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
-            let recorded = stored.clone().into_iter().flatten();
-            config
-                .metadata
-                .extend(recorded.filter(|(key, _)| key.starts_with(POLICY_PREFIX)));
-        }
-        check_complete(stored.as_ref(), config)?;
-        Ok(!must_wait)
+        check_complete(stored.as_ref(), config)
     }
 
     /// Step 5: proposes the validated consumer, unless an identical one exists.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_jsapi::extensions::redrive::{QUEUED, Redrive, Redriven, Unblock, Unblocked, WAITING};
 use natterjack_jsapi::{ApiError, errors, response};
 use tokio::time::timeout;
@@ -24,7 +23,6 @@ impl StreamApiRequest {
         id: u32,
         call: DeadLetterCall,
     ) -> Result<(Vec<u8>, bool), ApiError> {
-        cx.outbox.host.require_level(LEVEL_WORKERS)?;
         let mut out = Vec::new();
         if matches!(call, DeadLetterCall::Redrive) {
             let request: Redrive = self.request.parse("Redrive", true)?;

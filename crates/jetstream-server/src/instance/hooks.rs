@@ -93,7 +93,7 @@ impl JetStreamHooks for JetStream {
     }
 
     fn has_servers_before_mqtt5(&self) -> bool {
-        self.host.server_before(natterjack_cluster::LEVEL_MQTT5).is_some()
+        self.host.server_before(natterjack_cluster::LEVEL_MIN).is_some()
     }
 
     fn expects_leader(&self, group: u64) -> bool {

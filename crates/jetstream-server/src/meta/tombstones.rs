@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use natterjack_cluster::LEVEL_CONSUMERS;
 use natterjack_cluster::rpc::ask_meta_leader;
 use natterjack_jetstream::Outcome;
 use natterjack_jetstream::meta::{Applied, Entry};
@@ -47,16 +46,6 @@ impl ConsumerTombstones<'_> {
 
     /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
     pub(super) async fn commit_entry(self, entry: &Entry) -> Option<bool> {
-        // A server of an earlier version would stop applying the meta log at this entry.
-        if self
-            .node
-            .peers
-            .all()
-            .iter()
-            .any(|peer| peer.is_before(LEVEL_CONSUMERS))
-        {
-            return None;
-        }
         let (_, applied) = self.node.meta.propose(entry).await?;
         Some(applied == Applied::Done)
     }

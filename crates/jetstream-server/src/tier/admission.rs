@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use natterjack_bucket::Tier;
-use natterjack_cluster::LEVEL_TIERS;
 use natterjack_jetstream::stream::config::tier::own_settings;
 use natterjack_jsapi::extensions::tier::TIER;
 use natterjack_jsapi::stream::StreamConfig;
@@ -16,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::lookup;
-use crate::{JetStream, JsAccount};
+use crate::JsAccount;
 
 /// How long a request, and so its account's next one, waits for the probe of a bucket.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,12 +28,6 @@ pub(crate) struct Probes(Mutex<BTreeMap<String, Instant>>);
 
 fn invalid(problem: impl Display) -> ApiError {
     errors::stream_invalid_config(format_args!("{TIER}: {problem}"))
-}
-
-/// Refuses tiers while a member of the cluster runs an earlier version.
-pub(super) fn check_members(jetstream: &JetStream) -> Result<(), ApiError> {
-    let checked = jetstream.host.require_level(LEVEL_TIERS);
-    checked.map_err(|error| invalid(error.description))
 }
 
 /// Returns the tier that `config` names, unless `old` has named it already.
@@ -54,7 +47,6 @@ pub(crate) fn check_tier(
         return Ok(None);
     };
     let tier = lookup(&account.jetstream, &account.account.name, &name).map_err(invalid)?;
-    check_members(&account.jetstream)?;
     Ok(Some(tier))
 }
 

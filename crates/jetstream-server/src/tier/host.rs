@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
-use natterjack_cluster::LEVEL_TIERS;
 use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::extensions::tier::StreamPolicy;
 use natterjack_net::spawn::run_blocking;
@@ -137,15 +136,6 @@ impl Host for TierHost {
             is_read_only: options.read_only,
             bucket,
         })
-    }
-
-    fn check_members(&self) -> Result<(), Error> {
-        if self.jetstream()?.host.all_have_level(LEVEL_TIERS) {
-            return Ok(());
-        }
-        Err(Error::Other(
-            "saving begins once every server of the cluster is known to support tiers".into(),
-        ))
     }
 
     async fn check_bucket(&self, tier: &str) -> Result<(), Error> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use natterjack_cluster::LEVEL_TIERS;
 use natterjack_cluster::assignment::servers_of;
 use natterjack_cluster::rpc::Rpc;
 use natterjack_raft::member::ServerId;
@@ -35,23 +34,14 @@ struct Usage {
     bytes: BTreeMap<u64, u64>,
 }
 
-/// The online servers that know the requests about tiers.
-fn capable_servers(node: &ClusterNode) -> BTreeSet<ServerId> {
-    let mut servers = node.peers.online_servers();
-    for peer in node.peers.all().iter().filter(|peer| peer.is_before(LEVEL_TIERS)) {
-        servers.remove(&peer.id);
-    }
-    servers
-}
-
-/// The replies of those `servers` that are capable and answer in time.
+/// The replies of those `servers` that are online and answer in time.
 pub(super) async fn ask_each<R: Rpc>(
     node: &ClusterNode,
     servers: &BTreeSet<ServerId>,
     request: &R,
 ) -> Vec<R::Reply> {
     let mut calls = Vec::new();
-    for server in servers & &capable_servers(node) {
+    for server in servers & &node.peers.online_servers() {
         calls.push(timeout(REPLY_TIMEOUT, node.send_request(server, request)));
     }
     join_all(calls).await.into_iter().flatten().flatten().collect()
@@ -70,7 +60,7 @@ pub(crate) async fn are_local(jetstream: &JetStream, stream: &Stream) -> bool {
         return false;
     };
     // The meta state keeps the origin after a move has ended, and its servers may be gone for good.
-    let mut servers = &servers_of(&**node, &assigned) & &capable_servers(node);
+    let mut servers = &servers_of(&**node, &assigned) & &node.peers.online_servers();
     servers.extend(&assigned.members);
     servers.extend(stream.raft_status().members.all());
     servers.remove(&node.peers.me());

@@ -22,7 +22,6 @@ use natterjack_tier::marker;
 use tokio::time::sleep;
 
 pub(crate) use self::streams::{Progress, led_progress};
-use super::admission::check_members;
 use super::listing::{Saved, find, tier_for, unavailable};
 use crate::directory::{ListedStream, StreamDirectory};
 use crate::{JetStream, JsAccount};
@@ -57,7 +56,6 @@ pub(crate) async fn run(
             "only the system account can restore the streams of other accounts",
         ));
     }
-    check_members(jetstream)?;
     let mut all = find(jetstream, &tier, requester, account, name).await?;
     all.retain(|saved| id.is_none_or(|id| saved.listed.id == id));
     let is_named = name.is_some() || id.is_some();

@@ -14,7 +14,6 @@ use hyper::service::service_fn;
 use hyper::{Request as HttpRequest, Response as HttpResponse};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity};
-use natterjack_broker::login::unauthenticated::Slot;
 use natterjack_raft::member::Channel;
 use natterjack_runtime::colocate;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,27 +27,15 @@ use super::executor::GroupExecutor;
 use super::upgrade::bind_identity;
 use crate::Peers;
 use crate::channel::RaftChannel;
+use crate::error::HelloError;
 use crate::frames::{self, Frame, FrameCodec, Item, MESSAGE_BYTES_MAX};
 use crate::session::{Role, Session};
 
-/// How the connecting server has authenticated.
-#[derive(Debug)]
-pub(crate) enum Caller {
-    /// It logged in as a route or gateway, or connected through a tunnel.
-    LoggedIn(Identity),
-    /// It used the [legacy](super::legacy) handshake, and counts as an unauthenticated connection until it is admitted.
-    Legacy(Slot),
-}
-
-/// Serves the channel on `stream` until it ends. `label` names the caller in the log.
-pub(crate) async fn serve<S>(peers: Arc<Peers>, stream: S, label: String, caller: Caller)
+/// Serves the channel on `stream` until it ends. Its caller has logged in as `identity`, and `label` names it in the log.
+pub(crate) async fn serve<S>(peers: Arc<Peers>, stream: S, label: String, identity: Identity)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (identity, unauthenticated_slot) = match caller {
-        Caller::LoggedIn(identity) => (Some(identity), None),
-        Caller::Legacy(slot) => (None, Some(slot)),
-    };
     let ping_timeout = frames::PING_TIMEOUT.max(peers.local.election_timeout);
     let (opened, mut channels) = mpsc::channel(1);
     let acceptor = Acceptor {
@@ -70,7 +57,7 @@ where
     let label = &label;
     let channel = async move {
         let opened = timeout(HANDSHAKE_TIMEOUT, channels.recv()).await;
-        drop((channels, unauthenticated_slot));
+        drop(channels);
         match opened {
             Ok(Some(channel)) => RaftChannel::run(channel).await,
             _ => natterjack_net::debug!("{label} - No raft channel was opened"),
@@ -94,8 +81,7 @@ type Frames = BoxStream<'static, Result<Frame, Status>>;
 struct Acceptor {
     peers: Arc<Peers>,
     label: String,
-    /// `None` for the legacy handshake.
-    identity: Option<Identity>,
+    identity: Identity,
     opened: mpsc::Sender<RaftChannel>,
 }
 
@@ -117,28 +103,21 @@ impl Acceptor {
         kind: Channel,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Frames>, Status> {
-        let unauthenticated = || Status::unauthenticated("Authorization Violation");
-        if self.identity.is_none() && !self.peers.passes_legacy_login(request.metadata()) {
-            return Err(unauthenticated());
-        }
         let mut frames = request.into_inner();
         let first = frames.message().await?.and_then(|frame| frame.item);
         let Some(Item::Hello(hello)) = first else {
             return Err(Status::invalid_argument("a caller must identify itself first"));
         };
-        let (identity, role) = match self.identity {
-            Some(identity) => (identity, Role::Accepted),
-            None => (
-                self.peers.legacy_caller(&hello).ok_or_else(unauthenticated)?,
-                Role::LegacyAccepted,
-            ),
-        };
         let permit = self.opened.try_reserve();
         let permit = permit.map_err(|_| Status::already_exists("the connection has a channel"))?;
-        let (session, outgoing) = Session::new(role);
+        let (session, outgoing) = Session::new(Role::Accepted);
         session.try_send(Item::Hello(self.peers.hello()));
-        let hello = bind_identity(&identity, hello)?;
+        let hello = bind_identity(&self.identity, hello)?;
         let channel = RaftChannel::register(&self.peers, &hello, kind, session, frames);
+        // The log of this server would otherwise not say why its peer stays offline.
+        if let (Err(HelloError::TooOld(error)), Channel::Quick) = (&channel, kind) {
+            tracing::error!("{} - {error}", self.label);
+        }
         permit.send(channel?);
         Ok(Response::new(outgoing.map(Ok).boxed()))
     }

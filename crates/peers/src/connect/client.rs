@@ -72,23 +72,18 @@ pub(crate) async fn open<S>(
     stream: S,
     server: &Identity,
     kind: Channel,
-    role: Role,
 ) -> io::Result<RaftChannel>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let sender = http2_handshake(peers, stream).await?;
-    let (session, outgoing) = Session::new(role);
+    let (session, outgoing) = Session::new(Role::Dialled);
     session.try_send(Item::Hello(peers.hello()));
-    let mut request = Request::new(outgoing);
-    if role == Role::LegacyDialled {
-        peers.add_legacy_login(request.metadata_mut());
-    }
     let mut grpc = Grpc::with_origin(Http2Service(sender), Uri::from_static("http://natterjack"))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
     grpc.ready().await.map_err(io::Error::other)?;
     let path = PathAndQuery::from_static(frames::path(kind));
-    let response = grpc.streaming(request, path, FrameCodec).await;
+    let response = grpc.streaming(Request::new(outgoing), path, FrameCodec).await;
     let mut frames = response.map_err(|status| to_io_error(&status))?.into_inner();
     let first = frames.message().await.map_err(|status| to_io_error(&status))?;
     let Some(Item::Hello(hello)) = first.and_then(|frame| frame.item) else {

@@ -7,17 +7,16 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity, Path, needs_legacy_handshake};
+use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity, Path};
 use natterjack_broker::link::{dial_error_text, gateway, route};
 use natterjack_proto::route::RouteInfo;
 use natterjack_raft::member::{Channel, ServerId, server_id};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::client;
 use super::paths::Paths;
 use super::upgrade::Upgraded;
-use super::{client, legacy};
-use crate::session::Role;
 use crate::{Peers, tunnel};
 
 /// Timeout for a TCP connection, which allows two round trips of a second. A new attempt notices a repaired network
@@ -34,7 +33,7 @@ const LOG_EVERY_FAILURES: u32 = 3600;
 /// Runs an open channel until it closes.
 type ChannelFuture = BoxFuture<'static, ()>;
 
-pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
+async fn connect(address: &str) -> io::Result<TcpStream> {
     natterjack_net::dial::connect(address, CONNECT_TIMEOUT).await
 }
 
@@ -139,11 +138,8 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) ->
         Err(io::Error::other(format!("it is server {:?}", info.server_name)))
     };
     let (link, identity) = match path {
-        Path::Legacy { server, address } => {
-            return Ok(legacy::open(peers, server, address, kind).await?.run().boxed());
-        }
         Path::Tunnel(leaf) => {
-            let channel = client::open(peers, tunnel::open(peers, leaf)?, leaf, kind, Role::Dialled).await?;
+            let channel = client::open(peers, tunnel::open(peers, leaf)?, leaf, kind).await?;
             return Ok(channel.run().boxed());
         }
         Path::Route { url, address } => {
@@ -155,19 +151,11 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) ->
             let stream = connect(&url.address()).await?;
             let (link, info) = gateway::channel::begin_handshake(&broker, stream, cluster, url).await?;
             check(&info)?;
-            let identity = Identity::new(&info, cluster);
-            if needs_legacy_handshake(&info) {
-                drop(link);
-                return Ok(legacy::open(peers, &identity, &info.nj_raft, kind)
-                    .await?
-                    .run()
-                    .boxed());
-            }
             gateway::channel::request(&broker, &link, cluster, url);
-            (link, identity)
+            (link, Identity::new(&info, cluster))
         }
     };
     let (upgraded, stream) = Upgraded::confirmed(link).await?;
-    let channel = client::open(peers, stream, &identity, kind, Role::Dialled).await?;
+    let channel = client::open(peers, stream, &identity, kind).await?;
     Ok(upgraded.run_until_closed(channel.run()).boxed())
 }

@@ -26,12 +26,12 @@ pub(crate) struct Paths {
 
 impl Paths {
     /// Adds announced paths, given with the most likely one first. Some older paths stay, since a gossiped route may
-    /// lack the credentials of a configured one. Legacy and tunnel paths are invalid after the peer restarts, so they
-    /// stay only if they are announced again.
+    /// lack the credentials of a configured one. A tunnel is invalid after the peer restarts, so it stays only if it
+    /// is announced again.
     pub(crate) fn update(&mut self, paths: Vec<Path>) {
         let mut spare = OLD_PATHS_MAX;
         self.all.retain(|path| {
-            let is_per_incarnation = matches!(path, Path::Legacy { .. } | Path::Tunnel(_));
+            let is_per_incarnation = matches!(path, Path::Tunnel(_));
             let is_kept = !paths.contains(path) && spare > 0 && !is_per_incarnation;
             spare -= usize::from(is_kept);
             is_kept || paths.contains(path)
@@ -112,11 +112,10 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_server_is_not_dialled_with_the_legacy_handshake() {
+    fn a_tunnel_that_is_not_announced_again_is_dropped() {
         let server = Identity::new(&natterjack_proto::route::RouteInfo::default(), "C");
-        let address = "h:1".into();
         let mut paths = Paths::default();
-        paths.update(vec![Path::Legacy { server, address }, path(2)]);
+        paths.update(vec![Path::Tunnel(server), path(2)]);
         paths.update(Vec::new());
         assert_eq!(paths.candidates(Duration::ZERO), [path(2)]);
     }

@@ -70,7 +70,6 @@ impl Peers {
         RouteInfo::new(self.local.server_id.clone(), self.local.name.clone()).encode(&mut confirmation);
         link.send(&confirmation);
         if let Ok((upgraded, stream)) = Upgraded::new(link) {
-            let caller = accept::Caller::LoggedIn(caller);
             let channel = accept::serve(Arc::clone(self), stream, label, caller);
             upgraded.run_until_closed(Box::pin(channel)).await;
         }

@@ -24,7 +24,7 @@ use tokio::io::DuplexStream;
 use tokio::time::sleep;
 
 use super::Peers;
-use crate::connect::accept::{self, Caller};
+use crate::connect::accept;
 use stream::{Packet, PacketReceiver};
 
 const ANNOUNCE_SUBJECT: &[u8] = b"$NRG.NJ.announce";
@@ -164,11 +164,6 @@ fn on_packet(peers: &Arc<Peers>, mut packet: Packet) -> bool {
         return false;
     };
     let label = format!("Tunnel of {:?}", caller.name);
-    tokio::spawn(accept::serve(
-        Arc::clone(peers),
-        stream,
-        label,
-        Caller::LoggedIn(caller),
-    ));
+    tokio::spawn(accept::serve(Arc::clone(peers), stream, label, caller));
     true
 }

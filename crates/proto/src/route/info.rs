@@ -229,6 +229,12 @@ pub struct RouteInfo {
 }
 
 impl RouteInfo {
+    /// Whether a Natterjack server has sent this in the handshake of a route or gateway.
+    #[must_use]
+    pub fn is_natterjack(&self) -> bool {
+        self.nj_trace || self.nj_first || !self.nj_raft.is_empty() || !self.nj_peers.is_empty()
+    }
+
     /// An `INFO` with the server's id and name only.
     #[must_use]
     pub fn new(server_id: impl Into<String>, server_name: impl Into<String>) -> Self {

@@ -29,6 +29,5 @@ pub use frame::{
 };
 pub use upgrade::{Refusal, Request, Status, Terms, accept};
 
-
 #[cfg(test)]
 mod tests;

@@ -68,7 +68,6 @@ use replication::network::Network;
 use reporter::Reporter;
 use types::MemberTypes;
 
-
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]
 pub struct Start {

@@ -220,7 +220,7 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
             queried.insert(server);
             let answer = self.query_log_end(server).await.filter(|answer| !answer.leads)?;
             if answer.last().is_some() && answer.servers.is_empty() {
-                // Earlier versions do not report their membership.
+                // Its log has no membership, so the other members cannot be found.
                 return None;
             }
             longest = longest.max(answer.last());

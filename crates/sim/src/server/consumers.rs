@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_cluster::driver::{
-    ConsumerDriver, ConsumerStartup, MemberEvent, ReplicaDriver, Sink, consumer_group_number, group_servers,
-    ready_servers,
+    ConsumerDriver, ConsumerStartup, MemberEvent, ReplicaDriver, Sink, consumer_group_number, ready_servers,
 };
 use natterjack_cluster::{Node as _, leadership};
 use natterjack_jetstream::GroupedConsumer;
@@ -266,7 +265,7 @@ impl SimReplica {
             return;
         };
         let (peers, members) = (self.links.peers(), self.driver.member().status().members);
-        let staying = &group_servers(assigned, &peers);
+        let staying = &assigned.members;
         self.group.plan_groups(
             GroupServers {
                 staying,

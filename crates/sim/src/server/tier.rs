@@ -265,10 +265,6 @@ impl Host for SimHost {
         })
     }
 
-    fn check_members(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn check_bucket(&self, _tier: &str) -> Result<(), Error> {
         Ok(())
     }

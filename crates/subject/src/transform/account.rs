@@ -87,7 +87,7 @@ impl<'a> AccountFunctions<'a> {
         match account {
             _ if !arguments.trim().is_empty() => Err(AccountFunctionError::Arguments(token.to_owned())),
             None => Err(AccountFunctionError::Unavailable(token.to_owned())),
-            // An old server does not name its account. A deny list must then match any.
+            // An old nats-server does not name its account. A deny list must then match any.
             Some("") => Ok("*".to_owned()),
             Some(account) => Ok(name_hash(account, HASH_LEN)),
         }

@@ -34,7 +34,6 @@ pub fn marker(tier: &str, id: &str) -> String {
 pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: bool) -> Result<(), Error> {
     let (id, tier_name) = marker.split_once('@').ok_or(Error::NoHead)?;
     let (tier, folder) = (host.tier(tier_name)?, names::folder(host.account(), name, id));
-    host.check_members()?;
     let (after, manifest, is_empty) = settled(host).await?;
     let head = head::read_restorable(&*tier.bucket, &folder).await?;
     let mut content = host.compute(|| head.content(&tier.keys))?;

@@ -203,12 +203,6 @@ fn only_a_server_with_a_route_gets_a_channel() -> Outcome {
                 let answer = exchange(port, &lines).await?;
                 assert!(answer.contains(refusal), "{answer}");
             }
-            let answer = exchange(port, "NATTERJACK\r\n").await?;
-            assert_eq!(
-                answer.lines().count(),
-                1,
-                "the legacy entrance sent more than INFO: {answer}"
-            );
         }
         let answer = exchange(ports[2], &connect("p", "C", "")).await?;
         assert!(answer.contains("route to the raft port"), "{answer}");

@@ -222,6 +222,29 @@ async fn a_leaf_node_sends_no_large_compressed_chunk_before_its_login() -> Outco
     stranger.until_closed().await.map(drop)
 }
 
+#[tokio::test]
+async fn a_server_older_than_0_1_3_is_told_what_to_upgrade_to() -> Outcome {
+    let (server, ports) = clustered("", 120).await?;
+    // What 6d73180 and 57f54724 announce.
+    let features = [r#""nj_first":true,"nj_raft":"127.0.0.1:1""#, r#""nj_trace":true"#];
+    for (port, place) in ports.iter().zip([r#""cluster":"A""#, r#""gateway":"B""#]) {
+        for features in features {
+            let mut old = greeted(&port.address).await?;
+            let info = format!(r#"{{"server_id":"old","server_name":"o\r\nld",{place},{features}}}"#);
+            old.send(format!("CONNECT {}\r\nINFO {info}\r\n", port.connect).as_bytes())
+                .await?;
+            let answer = old.line().await?;
+            assert!(answer.starts_with("-ERR") && answer.contains("0.1.3"), "{answer}");
+        }
+    }
+    let line =
+        r#"server "o\r\nld" is too old for this cluster: first upgrade all servers to Natterjack 0.1.3"#;
+    eventually("the log names the version", LIMIT, || async {
+        Ok(server.log()?.contains(line).then_some(()))
+    })
+    .await
+}
+
 /// The server's keepalive sends its first PING a second after the connection was made.
 #[tokio::test]
 async fn only_a_natterjack_server_is_pinged_as_soon_as_its_route_is_accepted() -> Outcome {
@@ -230,7 +253,7 @@ async fn only_a_natterjack_server_is_pinged_as_soon_as_its_route_is_accepted() -
         let started = std::time::Instant::now();
         let mut member = greeted(&route.address).await?;
         let name = format!("n{is_natterjack}");
-        let info = serde_json::json!({"server_id": name, "server_name": name, "cluster": "A", "nj_api_interest": is_natterjack});
+        let info = serde_json::json!({"server_id": name, "server_name": name, "cluster": "A", "nj_first": is_natterjack, "nj_grants": is_natterjack});
         member
             .send(format!("CONNECT {}\r\nINFO {info}\r\nPING\r\n", route.connect).as_bytes())
             .await?;

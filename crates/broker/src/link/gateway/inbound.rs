@@ -11,8 +11,8 @@
 //!
 //! Interest belongs to the connection: nothing is stored, and all of it is sent again after a reconnect.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use natterjack_net::clock;
@@ -21,13 +21,13 @@ use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::encode;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
+use tokio::net::TcpStream;
 
 use super::{Gateways, Inbound, channel};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::link::api_interest::is_meta_request;
-use crate::link::raft_channel::{NewConnection, divert_legacy};
-use crate::link::remote::{self, Dispatchers, log_closed};
+use crate::link::remote::{self, Dispatchers, check_version, log_closed};
 use crate::link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, unquoted};
 use crate::login::revalidate::admit_server;
 use crate::login::unauthenticated::{ListenerGroup, Slot};
@@ -58,32 +58,25 @@ pub(super) async fn accept(broker: Arc<Broker>, gateways: Arc<Gateways>, mut lis
             continue;
         };
         let (broker, gateways) = (Arc::clone(&broker), Arc::clone(&gateways));
-        let arrival = NewConnection {
-            stream,
-            address,
-            unauthenticated_slot,
-        };
-        spawn_isolated(serve(broker, gateways, arrival), || {});
+        spawn_isolated(
+            serve(broker, gateways, stream, address, unauthenticated_slot),
+            || {},
+        );
     }
 }
 
-async fn serve(broker: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnection) {
-    let mut line = Vec::new();
-    if gateways.tls.load().default.is_none() {
-        gateways
-            .info(&broker, arrival.stream.local_addr().ok())
-            .encode(&mut line);
-    }
-    let deadline = clock::mono() + gateways.options.auth_timeout_ns;
-    let limit = Duration::from_nanos(gateways.options.auth_timeout_ns);
-    let Some(arrival) = divert_legacy(&broker, arrival, &line, limit).await else {
-        return;
-    };
-    let mut link = gateways.open_link(&broker, arrival.stream, arrival.address);
+async fn serve(
+    broker: Arc<Broker>,
+    gateways: Arc<Gateways>,
+    stream: TcpStream,
+    address: SocketAddr,
+    unauthenticated_slot: Slot,
+) {
+    let mut link = gateways.open_link(&broker, stream, address);
     let label = link.conn.label();
     tracing::info!("{label} - Processing inbound gateway connection");
-    let info = handshake(&broker, &gateways, &mut link, deadline).await;
-    drop(arrival.unauthenticated_slot);
+    let info = handshake(&broker, &gateways, &mut link).await;
+    drop(unauthenticated_slot);
     let info = match info {
         Ok(Purpose::Gateway(info)) => info,
         Ok(Purpose::Raft(connect)) => {
@@ -132,24 +125,21 @@ enum Purpose {
     Raft(Box<RouteConnect>),
 }
 
-/// Runs TLS and then sends INFO, if TLS is configured. Reads the remote server's CONNECT and, for a gateway, its INFO.
+/// Runs TLS if it is configured, and sends INFO. Reads the remote server's CONNECT and, for a gateway, its INFO.
 async fn handshake(
     broker: &Arc<Broker>,
     gateways: &Gateways,
     link: &mut ServerLink,
-    mut deadline: u64,
 ) -> Result<Purpose, Refused> {
     let tls = gateways.tls.load_full();
     Box::pin(Gateways::tls_handshake(link, tls.default.as_ref(), None)).await?;
-    if tls.default.is_some() {
-        let mut line = Vec::new();
-        gateways
-            .info(broker, link.conn.io.local_address())
-            .encode(&mut line);
-        link.send(&line);
-        link.flush();
-        deadline = clock::mono() + gateways.options.auth_timeout_ns;
-    }
+    let mut line = Vec::new();
+    gateways
+        .info(broker, link.conn.io.local_address())
+        .encode(&mut line);
+    link.send(&line);
+    link.flush();
+    let deadline = clock::mono() + gateways.options.auth_timeout_ns;
     let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
     let violation = || Refused::silent(CloseReason::ProtocolViolation);
     let mut is_authenticated = false;
@@ -170,6 +160,7 @@ async fn handshake(
             }
             HandshakeOp::Info(json) if is_authenticated => {
                 let info = RouteInfo::parse(&json).map_err(|_| violation())?;
+                check_version(&info)?;
                 gateways.check_name(broker, link, &info.server_name)?;
                 return if info.gateway.is_empty() {
                     Err(violation())

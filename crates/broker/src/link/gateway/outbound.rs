@@ -139,6 +139,7 @@ pub(super) async fn await_info(
         link.send(format!("-ERR '{text}'\r\n").as_bytes());
         return Err(Refused::silent(CloseReason::WrongGateway));
     }
+    remote::check_version(&info)?;
     gateways.check_name(broker, link, &info.server_name)?;
     let (all, name) = (Arc::clone(gateways), cluster.to_owned());
     link.watch = RevalidationTask::dialled(broker, &link.conn, move || {

@@ -14,7 +14,7 @@ use super::members::Slot;
 use super::task::{Origin, Task};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::raft_channel::{Identity, Path, needs_legacy_handshake, next_info};
+use crate::link::raft_channel::{Identity, Path, next_info};
 use crate::link::{Refused, ServerLink};
 
 /// How long a raft channel that arrives first waits for the route from the same server.
@@ -68,10 +68,6 @@ impl Task {
             return;
         };
         let paths = match &self.origin {
-            _ if needs_legacy_handshake(info) => vec![Path::Legacy {
-                server: Identity::new(info, &self.cluster.name()),
-                address: info.nj_raft.clone(),
-            }],
             Origin::Dialled { url, .. } => {
                 let has_own_port = info.nj_raft != listen::join_host_port(&info.host, info.port);
                 let own_port = has_own_port.then(|| info.nj_raft.clone());

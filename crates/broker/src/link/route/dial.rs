@@ -11,6 +11,7 @@ use natterjack_net::dial::{self, CONNECT_TIMEOUT};
 use natterjack_net::listen::{Incoming, Listener};
 use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::route::RouteInfo;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +23,6 @@ use super::{Cluster, HandshakeSettings};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::link::dial::{Attempts, Churn, RETRY_DELAY, dial_error_text, wait_to_retry};
-use crate::link::raft_channel::{NewConnection, divert_legacy};
 use crate::login::unauthenticated::{self, ListenerGroup};
 
 /// Interval at which a configured name is resolved again for further servers, while one of them is connected.
@@ -52,34 +52,32 @@ pub async fn accept(broker: Arc<Broker>, cluster: Arc<Cluster>, mut listener: Li
             continue;
         };
         let (broker, cluster) = (Arc::clone(&broker), Arc::clone(&cluster));
-        let arrival = NewConnection {
-            stream,
-            address,
-            unauthenticated_slot,
+        let origin = Origin::Accepted {
+            at_ns: clock::mono(),
+            unauthenticated_slot: Some(unauthenticated_slot),
         };
-        spawn_isolated(admit(broker, cluster, arrival), || {});
+        spawn_isolated(admit(broker, cluster, stream, address, origin), || {});
     }
 }
 
 /// Serves an accepted connection, which is a route or a raft channel.
-async fn admit(broker: Arc<Broker>, cluster: Arc<Cluster>, arrival: NewConnection) {
+async fn admit(
+    broker: Arc<Broker>,
+    cluster: Arc<Cluster>,
+    mut stream: TcpStream,
+    address: SocketAddr,
+    origin: Origin,
+) {
     let settings = cluster.begin_handshake();
-    let mut info = Vec::new();
     if cluster.tls.load().is_none() {
+        let mut info = Vec::new();
         cluster
-            .info(&broker, arrival.stream.local_addr().ok(), settings.pool_size)
+            .info(&broker, stream.local_addr().ok(), settings.pool_size)
             .encode(&mut info);
+        // If the connection is closed already, the task notices that.
+        let _lost = stream.write_all(&info).await;
     }
-    let at_ns = clock::mono();
-    let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
-    if let Some(arrival) = divert_legacy(&broker, arrival, &info, limit).await {
-        let unauthenticated_slot = Some(arrival.unauthenticated_slot);
-        let origin = Origin::Accepted {
-            at_ns,
-            unauthenticated_slot,
-        };
-        task::serve(broker, cluster, arrival.stream, arrival.address, origin, settings).await;
-    }
+    task::serve(broker, cluster, stream, address, origin, settings).await;
 }
 
 /// Dials a gossiped server, unless it is already connected or being dialled.

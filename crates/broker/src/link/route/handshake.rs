@@ -28,7 +28,7 @@ use super::members::{Rejection, Slot, negotiate_pool_size};
 use super::task::{DialOutcome, Origin, Task};
 use crate::conn::CloseReason;
 use crate::link::gateway::replies;
-use crate::link::remote::record_features;
+use crate::link::remote::{check_version, record_features};
 use crate::link::{HandshakeOp, Refused, initial_level, send_protocol};
 use crate::login::revalidate::admit_server;
 
@@ -166,6 +166,7 @@ impl Task {
             }
             return Ok(());
         }
+        check_version(&info)?;
         if self.link.compression.is_none() && self.negotiate_compression(&info) {
             // The other server repeats its INFO.
             return Ok(());
@@ -260,8 +261,7 @@ impl Task {
         self.route = Some(route);
         // Between Natterjack servers the PONG also tells `/healthz` that the interest has arrived. Others expect no PING
         // this early from the accepting side.
-        let is_natterjack = info.nj_api_interest;
-        if is_natterjack || matches!(self.origin, Origin::Dialled { .. }) {
+        if info.is_natterjack() || matches!(self.origin, Origin::Dialled { .. }) {
             self.link.send_first_ping();
         }
         Ok(())

@@ -215,16 +215,9 @@ pub fn start(broker: &Arc<Broker>) -> Result<(), ListenError> {
     Ok(())
 }
 
-/// Replaces the TLS settings of routes. A change of `pinned_certs` also closes open legacy raft connections.
-pub fn reload_tls(broker: &Broker, cluster: &Cluster, tls: Option<Endpoint>) {
-    let tls = tls.map(Arc::new);
-    let before = cluster.tls.swap(tls.clone());
-    let pins_changed = before
-        .zip(tls)
-        .is_some_and(|(before, now)| before.options.pinned != now.options.pinned);
-    if let Some(peers) = broker.peers.get().filter(|_| pins_changed) {
-        peers.close_legacy_channels();
-    }
+/// Replaces the TLS settings of routes.
+pub fn reload_tls(cluster: &Cluster, tls: Option<Endpoint>) {
+    cluster.tls.store(tls.map(Arc::new));
 }
 
 /// Applies reloadable options of the cluster. Affected routes reconnect.
@@ -253,11 +246,6 @@ pub fn reload(broker: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &cluster::Clu
         }
     }
     warn_if_insecure("routes", &fresh.tls);
-    if (before.options.user != fresh.user || before.options.password != fresh.password)
-        && let Some(peers) = broker.peers.get()
-    {
-        peers.close_legacy_channels();
-    }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
         let (broker, cluster) = (Arc::clone(broker), Arc::clone(cluster));
         tokio::spawn(dial::reconnect_loop(

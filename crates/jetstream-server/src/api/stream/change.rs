@@ -4,10 +4,8 @@
 //! The account's next request does not wait for the last steps: the sync of a standalone stream continues in
 //! `pending`, and the wait for a clustered stream's servers in a task of its own.
 
-use natterjack_cluster::LEVEL_INCOMING;
 use natterjack_jetstream::stream::config::check_create_with;
 use natterjack_jetstream::stream::{Create, check_update};
-use natterjack_jsapi::extensions::incoming;
 use natterjack_jsapi::extensions::metadata::Asset;
 use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
 use natterjack_jsapi::{ApiError, errors, response};
@@ -129,9 +127,6 @@ impl ApiTask {
         let Create::New(config) = self.validate_create(directory, request, name).await? else {
             return directory.get(name)?.last_change().await.map(Creation::Existing);
         };
-        if incoming::is_incoming(&config) {
-            self.account.jetstream.host.require_level(LEVEL_INCOMING)?;
-        }
         check_notation(&self.account.jetstream.host, None, &config.metadata)
             .map_err(errors::stream_invalid_config)?;
         check_bucket(&self.account, None, &config).await?;

@@ -8,10 +8,9 @@ use natterjack_ordering::policy::StreamPolicies;
 
 use super::consumer_creation::{Creation, propose_consumer};
 use super::{StreamContext, StreamTask};
-use crate::consumer_settings::check_versions;
 use crate::time;
 
-/// Delay before the consumers are checked again after a failure, or while a server awaits its upgrade, nanoseconds.
+/// Delay before the consumers are checked again after a failure, nanoseconds.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
 
 /// A pass over the consumers. The first is due when the task starts.
@@ -88,10 +87,6 @@ impl StreamTask {
             self.policies.remaining = None;
             return;
         };
-        if matches!(&command, Command::ConsumerUpdate { config, .. } if check_versions(&cx.outbox.host, config).is_err())
-        {
-            return self.policies.retry();
-        }
         propose_consumer(self, command, |task, outcome| match outcome {
             Outcome::Failed(_) => task.policies.retry(),
             _ => task.policies.due_at = 0,

@@ -73,7 +73,7 @@ impl LazyReplication {
         self.mode.lock().0 == Mode::UntilRead
     }
 
-    /// Whether a follower may lag at `now`. Earlier versions read without asking, and do not say `asks_before_reads`.
+    /// Whether a follower may lag at `now`. One that does not say `asks_before_reads` may serve reads at any time.
     pub(crate) fn is_enabled(&self, now: Duration, asks_before_reads: bool) -> bool {
         match *self.mode.lock() {
             (Mode::Never, _) => false,

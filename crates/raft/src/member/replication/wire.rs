@@ -193,7 +193,7 @@ pub(crate) struct LogEnd {
     /// Whether this is a synthetic response for a lost member, whose log is unknown.
     #[prost(bool, tag = "4")]
     pub(crate) is_lost: bool,
-    /// The answer to a [`repair::Query`]. Earlier versions send none.
+    /// The answer to a [`repair::Query`].
     #[prost(message, optional, tag = "5")]
     pub(crate) supply: Option<repair::Supply>,
 }
@@ -231,10 +231,10 @@ pub(crate) struct Response {
     /// Whether reads on the sender have recently waited to learn of a commit.
     #[prost(bool, tag = "16")]
     pub(crate) has_waiting_reads: bool,
-    /// Whether the sender is recovering. Earlier versions never set it.
+    /// Whether the sender is recovering.
     #[prost(bool, tag = "17")]
     pub(crate) is_recovering: bool,
-    /// Whether the sender asks the leader before it serves reads. Earlier versions never set it.
+    /// Whether the sender asks the leader before it serves reads.
     #[prost(bool, tag = "18")]
     pub(crate) asks_before_reads: bool,
 }

@@ -166,7 +166,7 @@ async fn a_request_never_reaches_a_server_that_would_ignore_the_grants() -> Outc
     let (admin, anna) = (connect(&server, "admin").await?, connect(&server, "anna").await?);
     let leaf = r#"CONNECT {"user":"admin","pass":"admin","headers":true,"name":"old"}"#;
     let route = "CONNECT {\"cluster\":\"HERE\",\"headers\":true,\"name\":\"old\"}\r\n\
-        INFO {\"server_id\":\"old\",\"server_name\":\"old\",\"cluster\":\"HERE\",\"headers\":true,\"nj_trace\":true}";
+        INFO {\"server_id\":\"old\",\"server_name\":\"old\",\"cluster\":\"HERE\",\"headers\":true}";
     for (listener, login, interest, subject) in [
         (
             Listener::Leaf,

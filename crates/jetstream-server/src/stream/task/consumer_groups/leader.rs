@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use natterjack_cluster::driver::{group_servers, ready_servers};
+use natterjack_cluster::driver::ready_servers;
 use natterjack_jetstream::{GroupServers, GroupedConsumer, Now};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::clock;
@@ -59,7 +59,7 @@ impl GroupPlanner {
             return;
         };
         let peers = cluster.peers.all();
-        let staying = &group_servers(&assigned, &peers);
+        let staying = &assigned.members;
         let servers = GroupServers {
             staying,
             ready: &ready_servers(staying, &cx.stream.raft_status().members, &peers),

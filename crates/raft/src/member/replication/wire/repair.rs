@@ -1,4 +1,4 @@
-//! The messages with which a member fetches damaged entries. Earlier versions take the query for a plain
+//! The messages with which a member fetches damaged entries. The query travels in a
 //! [`QueryLogEnd`](super::Call::QueryLogEnd).
 
 use std::io;

@@ -94,7 +94,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             if let Err(why) = meta.give_way(node, id).await {
                 tracing::error!("Failed to leave the new JetStream cluster: {why}");
             }
-        } else if let Some(needed) = status.lacks {
+        } else if let Some(needed) = status.needs_snapshot {
             tracing::info!(
                 "The meta state is behind the leader's purged log: installing a snapshot from another server"
             );

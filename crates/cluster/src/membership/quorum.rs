@@ -117,7 +117,7 @@ fn after_removal(members: &Members, removed: &BTreeSet<ServerId>) -> BTreeSet<Se
 #[must_use]
 pub fn needs_rescue(status: &Status, online: &BTreeSet<ServerId>, leads: impl Fn(ServerId) -> bool) -> bool {
     let has_leader = status.leads || status.leader.is_some_and(leads);
-    !in_rescue(&status.members, online).is_empty() || (!has_leader && status.doubts)
+    !in_rescue(&status.members, online).is_empty() || (!has_leader && status.is_recovering)
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_new_disk_without_a_leader_may_need_a_rescue_although_most_voters_are_online() {
         let led_by = |leader, is_recovering| Status {
-            doubts: is_recovering,
+            is_recovering,
             leader: Some(leader),
             members: Members::voting([1, 2, 3]),
             ..Status::default()

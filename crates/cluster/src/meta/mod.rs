@@ -130,7 +130,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             unreadable: AtomicU64::new(0),
             started: Rt::Instant::now(),
             known_at_start: log.log().last().map_or(0, |at| at.index.0),
-            started_without_log: AtomicBool::new(log.doubts()),
+            started_without_log: AtomicBool::new(log.is_recovering()),
             log,
             has_reached_leader: AtomicBool::new(false),
             knows_earlier_streams: AtomicBool::new(false),
@@ -173,7 +173,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let mut status = self.member().status();
         if let Some(at) = self.unreadable() {
             status.failure = Some(format!("meta entry {at} is of a later version"));
-            (status.leader, status.leads, status.serves, status.lacks) = (None, false, false, None);
+            (status.leader, status.leads, status.serves, status.needs_snapshot) = (None, false, false, None);
         }
         status
     }

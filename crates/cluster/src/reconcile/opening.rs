@@ -148,7 +148,7 @@ impl Opening {
         if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &applied_state)?) {
             log.start_recovery();
         }
-        let should_bootstrap = self.assigned.is_bootstrapped_by(self.me) && is_empty && !log.doubts();
+        let should_bootstrap = self.assigned.is_bootstrapped_by(self.me) && is_empty && !log.is_recovering();
         Ok(Loaded {
             group,
             applied_state,

@@ -166,7 +166,7 @@ impl Survey {
 pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
     let (meta, status) = (node.meta(), replica.raft_status());
     let is_ordinary = |assigned: &Assigned| {
-        !has_moved(assigned) && !status.doubts && status.last.is_some() && !node.is_rescuing()
+        !has_moved(assigned) && !status.is_recovering && status.last.is_some() && !node.is_rescuing()
     };
     let Some(assigned) = meta.assigned(group).filter(|assigned| !is_ordinary(assigned)) else {
         return Ok(());
@@ -353,7 +353,7 @@ pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<
         last: member.last().map(|last| (last.term, last.index.0)),
         epoch: member.epoch(),
         leads: status.leads,
-        is_recovering: status.doubts,
+        is_recovering: status.is_recovering,
         has_damaged_log: member.has_damaged_log(),
         may_have_lost_end: member.may_have_lost_end(),
         voters: status.members.voters,

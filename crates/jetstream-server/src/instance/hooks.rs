@@ -38,7 +38,7 @@ impl JetStreamHooks for JetStream {
     fn is_meta_voter(&self) -> Option<bool> {
         let meta = self.meta_group()?;
         let status = meta.status();
-        let is_loaded = status.doubts || !status.members.all().is_empty();
+        let is_loaded = status.is_recovering || !status.members.all().is_empty();
         is_loaded.then(|| status.members.is_voter(meta.peers.me()))
     }
 

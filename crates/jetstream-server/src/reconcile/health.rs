@@ -46,7 +46,7 @@ impl ReplicaHealth<'_> {
                             "consumers being restored".to_owned()
                         }
                         Some(replica) => match replica.stream.raft_status() {
-                            status if status.doubts => "stream catching up".to_owned(),
+                            status if status.is_recovering => "stream catching up".to_owned(),
                             Status {
                                 failure: Some(why), ..
                             } => format!("node write error: {why}"),
@@ -82,8 +82,8 @@ impl ReplicaHealth<'_> {
             return;
         };
         let status = self.meta.status();
-        let has_meta_state = !status.doubts
-            && status.lacks.is_none()
+        let has_meta_state = !status.is_recovering
+            && status.needs_snapshot.is_none()
             && status.failure.is_none()
             && !self.meta.member().has_lost_entries();
         // The meta state may be incomplete at start-up, so the catalog decides which replicas must be open.

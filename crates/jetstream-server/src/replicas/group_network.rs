@@ -71,7 +71,7 @@ impl Network for PeerNetwork {
     ) -> BoxFuture<'_, io::Result<Member>> {
         let start = Start {
             me: self.peers.me(),
-            mark: applied_state,
+            applied_state,
             servers: self.servers.clone(),
         };
         Box::pin(colocate(Member::start(

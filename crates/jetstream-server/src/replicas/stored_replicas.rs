@@ -129,7 +129,7 @@ fn read_replica(
         };
         read_entries_after(&log, at.max(purged), &mut apply)?;
         let log = JournalLog::open(log)?;
-        if log.doubts() {
+        if log.is_recovering() {
             gap = Some("its server had lost data, and had not recovered it yet".into());
         }
     }

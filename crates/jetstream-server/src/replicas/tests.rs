@@ -99,7 +99,7 @@ impl Network for MemoryEndpoint {
     ) -> BoxFuture<'_, io::Result<Member>> {
         let start = Start {
             me: self.1,
-            mark: applied_state,
+            applied_state,
             servers: ALL.into(),
         };
         Box::pin(Member::start(start, log, self.0.clone(), inbox))

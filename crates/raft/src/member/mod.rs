@@ -10,7 +10,7 @@
 //!
 //! A driver acts as the leader from its member's own blank entry until [`Event::Deposed`], so it has applied every
 //! entry of earlier terms by then. After a restart the member is a follower, and delivers all committed entries after
-//! [`Start::mark`] again.
+//! [`Start::applied_state`] again.
 //!
 //! Nothing here reads a system clock or a socket: the runtime, the log and the transport are arguments.
 
@@ -74,7 +74,7 @@ pub struct Start {
     /// This server's id.
     pub me: ServerId,
     /// The driver's applied state. Committed entries after it are delivered again.
-    pub mark: AppliedState,
+    pub applied_state: AppliedState,
     /// The servers that a recovering member asks if its log has no membership.
     pub servers: BTreeSet<ServerId>,
 }
@@ -153,13 +153,13 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         transport: T,
         inbox: Inbox,
     ) -> io::Result<Self> {
-        let Start { me, mark, servers } = start;
+        let (me, applied) = (start.me, start.applied_state);
         require_writable(storage.as_ref())?;
-        storage.journal().inspect(|log| log.reveal(mark.at));
-        align(storage.as_ref(), mark.at)?;
+        storage.journal().inspect(|log| log.reveal(applied.at));
+        align(storage.as_ref(), applied.at)?;
         let fence = epoch::EpochFence::open(me, storage.as_ref());
-        let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
-        let machine = Machine::new(Arc::clone(&reporter), mark);
+        let reporter = Arc::new(Reporter::new(me, storage.extent().vote, applied.clone(), inbox));
+        let machine = Machine::new(Arc::clone(&reporter), applied);
         let has_restarted = reporter.vote().is_some();
         let voting = SharedVoting::new::<Rt>(me, reporter.vote());
         let (purged, tail) = (Arc::default(), Tail::new(Arc::clone(&storage)));
@@ -190,7 +190,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             .map_err(|error| io::Error::other(error.to_string()))?;
         let recovery = Recovery::new(
             me,
-            servers,
+            start.servers,
             raft.clone(),
             Arc::clone(&reporter),
             storage,
@@ -362,13 +362,13 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         Some(self.catch_up_to.load(Ordering::Relaxed)).filter(|at| (1..u64::MAX).contains(at))
     }
 
-    /// Returns [`Status::lacks`] without building a whole status, which is cheaper when polling many groups.
+    /// Returns [`Status::needs_snapshot`] without building a whole status, which is cheaper when polling many groups.
     #[must_use]
     pub fn needs_snapshot(&self) -> Option<NeedsSnapshot> {
         *self.recovery.needs_snapshot.lock()
     }
 
-    /// Returns [`Status::doubts`] without building a whole status.
+    /// Returns [`Status::is_recovering`] without building a whole status.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.recovery.is_recovering()
@@ -406,8 +406,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             members,
             matched: matched.map(|(id, at)| (*id, at.map(index))).collect(),
             failure: metrics.running_state.as_ref().err().map(ToString::to_string),
-            lacks: *self.recovery.needs_snapshot.lock(),
-            doubts: self.recovery.is_recovering(),
+            needs_snapshot: *self.recovery.needs_snapshot.lock(),
+            is_recovering: self.recovery.is_recovering(),
         }
     }
 

@@ -88,7 +88,7 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
         is_managed: impl Fn() -> bool + Send + 'static,
     ) -> Arc<Self> {
         let state = State {
-            is_recovering: storage.doubts(),
+            is_recovering: storage.is_recovering(),
             ..State::default()
         };
         let is_recovering = state.is_recovering;
@@ -135,7 +135,7 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
     pub(super) fn finish(&self) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_recovering) {
-            self.storage.trust();
+            self.storage.finish_recovery();
         }
     }
 

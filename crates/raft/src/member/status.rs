@@ -40,8 +40,8 @@ pub struct Status {
     /// The error that stopped the member, if its log failed. It must be restarted from stored data.
     pub failure: Option<String>,
     /// Set if the member needs a snapshot, because the leader has purged the entries that it lacks.
-    pub lacks: Option<NeedsSnapshot>,
+    pub needs_snapshot: Option<NeedsSnapshot>,
     /// Whether the member is recovering: its disk may have lost data that peers rely on, so it does not vote until it
     /// has caught up.
-    pub doubts: bool,
+    pub is_recovering: bool,
 }

@@ -51,10 +51,10 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         "committed": index(status.committed),
         "applied": index(status.committed),
     });
-    if status.doubts || status.members.learners.contains(&me) {
+    if status.is_recovering || status.members.learners.contains(&me) {
         page["observer"] = true.into();
     }
-    if status.lacks.is_some() {
+    if status.needs_snapshot.is_some() {
         // A member applies nothing until it has installed the snapshot.
         page["paused"] = true.into();
         page["catching_up"] = true.into();
@@ -118,7 +118,7 @@ fn groups(node: &ClusterNode, account: &str, system: &str) -> Map<String, Value>
         let assigned = node.meta.read(|registry| registry.group(number).cloned())?;
         let status = Status {
             // The member is stopped during a snapshot transfer, so only the stream knows of the transfer.
-            lacks: replica.stream.needed_snapshot(),
+            needs_snapshot: replica.stream.needed_snapshot(),
             ..replica.stream.raft_status()
         };
         let is_unreplicated = assigned.members.len() == 1 && status.members.all().len() <= 1;
@@ -217,7 +217,7 @@ mod tests {
         let mut status = status();
         assert!(report(2, &status).get("observer").is_none());
         assert_eq!(report(3, &status)["observer"], true);
-        status.doubts = true;
+        status.is_recovering = true;
         assert_eq!(report(2, &status)["observer"], true);
     }
 
@@ -225,7 +225,7 @@ mod tests {
     fn a_member_that_needs_a_snapshot_is_paused() {
         let mut status = status();
         assert!(report(2, &status).get("paused").is_none());
-        status.lacks = Some(NeedsSnapshot {
+        status.needs_snapshot = Some(NeedsSnapshot {
             leader: 1,
             at: LogIndex(20),
         });

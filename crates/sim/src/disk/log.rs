@@ -129,12 +129,12 @@ impl LogStorage for CheckedLog {
         Some(&self.log)
     }
 
-    fn doubts(&self) -> bool {
-        self.log.doubts()
+    fn is_recovering(&self) -> bool {
+        self.log.is_recovering()
     }
 
-    fn trust(&self) {
-        self.log.trust();
+    fn finish_recovery(&self) {
+        self.log.finish_recovery();
         self.disk.schedule_write();
     }
 

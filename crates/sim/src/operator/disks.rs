@@ -20,7 +20,11 @@ const SETTLE_TIMEOUT: Duration = ms(20_000);
 
 /// Whether no server has an empty disk. Two such servers could bootstrap a cluster of their own.
 pub(super) fn have_all_joined(world: &World) -> bool {
-    let is_recovering = |id| world.server(id).is_some_and(|server| server.meta.status().doubts);
+    let is_recovering = |id| {
+        world
+            .server(id)
+            .is_some_and(|server| server.meta.status().is_recovering)
+    };
     world
         .ids()
         .into_iter()

@@ -362,7 +362,7 @@ impl Network<SimRuntime> for GroupLinks {
         Box::pin(natterjack_raft::Member::start(
             Start {
                 me,
-                mark: applied_state,
+                applied_state,
                 ..Start::default()
             },
             storage,

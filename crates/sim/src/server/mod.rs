@@ -104,7 +104,7 @@ impl Server {
     /// Handles a `META.RESCUE` request.
     pub(crate) fn rescue(&self) {
         let status = self.meta.status();
-        if (status.doubts || status.members.is_voter(self.me())) && self.links.needs_rescue() {
+        if (status.is_recovering || status.members.is_voter(self.me())) && self.links.needs_rescue() {
             self.links.state.lock().rescue_until = now() + RESCUE_TIMEOUT;
         }
     }

@@ -120,7 +120,7 @@ fn load(links: &Links, opening: &Opening, identity: Identity) -> io::Result<Load
         names(&assigned.config),
         world.clock(links.me),
     )?;
-    let (extent, is_recovering) = (loaded.log.extent(), loaded.log.doubts());
+    let (extent, is_recovering) = (loaded.log.extent(), loaded.log.is_recovering());
     checks.trace(format_args!(
         "{}/{group} opens {source:?}: {extent:?}, recovering: {is_recovering}",
         links.me

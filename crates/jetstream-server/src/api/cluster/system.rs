@@ -363,7 +363,11 @@ impl SystemApiTask {
         let refusal = match self.parse::<Rescue>(request, "JSApiMetaRescueRequest") {
             Err(error) => Some(error),
             // A server with an empty disk knows no members, but the remaining servers may need its vote.
-            Ok(requested) if status.doubts && status.leader.is_none() && requested.quorum_needed > 0 => None,
+            Ok(requested)
+                if status.is_recovering && status.leader.is_none() && requested.quorum_needed > 0 =>
+            {
+                None
+            }
             Ok(_) if !members.is_voter(node.peers.me()) => refuse("raft: not a voting member"),
             Ok(requested) if !is_valid_quorum(requested.quorum_needed) => {
                 refuse("raft: rescue quorum must be between 1 and current quorum")

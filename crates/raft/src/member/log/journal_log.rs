@@ -187,14 +187,17 @@ impl JournalLog {
     /// Shows a starting member all entries up to the first damaged one after its `applied` entry. Ends the recovery of a log
     /// that is whole again.
     pub(in crate::member) fn reveal(&self, applied: Option<Position>) {
-        if let Some(applied) = applied.filter(|_| self.doubts()) {
+        if let Some(applied) = applied.filter(|_| self.is_recovering()) {
             self.log.skip_damage(id(applied));
         }
         let shown = self.log.before_damage();
         *self.shown.lock() = shown;
-        if shown.is_none() && self.promised.is_some() && !self.is_cut.load(Ordering::Relaxed) && self.doubts()
+        if shown.is_none()
+            && self.promised.is_some()
+            && !self.is_cut.load(Ordering::Relaxed)
+            && self.is_recovering()
         {
-            self.trust();
+            self.finish_recovery();
         }
     }
 
@@ -289,11 +292,11 @@ impl LogStorage for JournalLog {
         self.update_vote(|stored| stored.vote = Some(vote), done);
     }
 
-    fn doubts(&self) -> bool {
+    fn is_recovering(&self) -> bool {
         self.stored.lock().is_recovering
     }
 
-    fn trust(&self) {
+    fn finish_recovery(&self) {
         self.update_vote(|stored| stored.is_recovering = false, Box::new(|_| ()));
     }
 

@@ -74,13 +74,13 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
     }
 
     /// Whether the member is recovering: entries or votes that its peers rely on may be lost. Lasts until
-    /// [`Self::trust`].
-    fn doubts(&self) -> bool {
+    /// [`Self::finish_recovery`].
+    fn is_recovering(&self) -> bool {
         false
     }
 
     /// Records that recovery has finished. Becomes durable after all earlier writes.
-    fn trust(&self) {}
+    fn finish_recovery(&self) {}
 
     /// Truncates the log, removing the entries from index `from` on. Need not be durable: after a crash raft truncates
     /// them again.

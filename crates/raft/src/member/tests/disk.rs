@@ -228,11 +228,11 @@ impl LogStorage for SimLog {
         self.state.lock().is_full
     }
 
-    fn doubts(&self) -> bool {
+    fn is_recovering(&self) -> bool {
         self.state.lock().current.is_recovering
     }
 
-    fn trust(&self) {
+    fn finish_recovery(&self) {
         self.push(Write::FinishRecovery, None);
     }
 

@@ -87,8 +87,8 @@ fn a_member_that_lost_its_disk_votes_again_after_recovery() {
         world.power_cut(wiped).await;
         world.disk(wiped).erase(true);
         world.start(wiped).await;
-        assert!(world.member(wiped).unwrap().status().doubts);
-        let is_recovering = || world.member(wiped).unwrap().status().doubts;
+        assert!(world.member(wiped).unwrap().status().is_recovering);
+        let is_recovering = || world.member(wiped).unwrap().status().is_recovering;
         world.until("recovery finishes", || !is_recovering()).await;
         let other = ALL.into_iter().find(|id| *id != wiped).unwrap();
         world.power_cut(other).await;

@@ -212,7 +212,7 @@ impl<A: App> World<A> {
         let member = Member::start(
             Start {
                 me: id,
-                mark: applied_state,
+                applied_state,
                 servers: ALL.into(),
             },
             log,

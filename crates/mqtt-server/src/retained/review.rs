@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use natterjack_auth::Permissions;
 use natterjack_auth::access::{Action, Party, decide};
-use natterjack_auth::{Permissions, SubjectRules};
 
 use natterjack_broker::active_config::ActiveConfig;
 use natterjack_broker::broker::Broker;
@@ -29,10 +29,10 @@ pub fn review_retained(broker: &Arc<Broker>, mqtt: &Arc<Mqtt>, before: &ActiveCo
         return;
     }
     let config = broker.config.load_full();
+    // Grants allow writing keys.
     let publish = |permissions: &Option<Arc<Permissions>>| {
-        permissions
-            .as_ref()
-            .map_or_else(SubjectRules::default, |own| own.publish.clone())
+        let own = permissions.as_deref().cloned().unwrap_or_default();
+        (own.publish, own.grants)
     };
     let mut accounts: HashMap<&str, Changed> = HashMap::new();
     for user in before.listeners().mqtt.named() {

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 
 use natterjack_auth::users::Users;
 use natterjack_config::{Options, options};
-use natterjack_jsapi::extensions::ConsumerPolicy;
 use natterjack_net::tls::{ClientTls, Endpoint};
 
 use crate::account::domain::mappings;
@@ -46,8 +45,8 @@ pub struct ActiveConfig {
     pub tls: Arc<ClientTls>,
     /// The variant of this configuration for WebSocket clients, built on first use.
     websocket: OnceLock<Arc<Self>>,
-    /// The `consumer_policies`; `None` in the tools that open a store without serving clients.
-    pub consumer_policies: Option<Arc<[ConsumerPolicy]>>,
+    /// `false` in the tools that only open a store.
+    pub serves_clients: bool,
 }
 
 impl Deref for ActiveConfig {
@@ -67,7 +66,7 @@ impl ActiveConfig {
             is_for_websockets: false,
             tls: Arc::default(),
             websocket: OnceLock::new(),
-            consumer_policies: None,
+            serves_clients: false,
         }
     }
 
@@ -75,7 +74,7 @@ impl ActiveConfig {
     pub fn serving(options: Options, tls: ClientTls) -> Self {
         Self {
             tls: Arc::new(tls),
-            consumer_policies: Some(options.consumer_policies.as_slice().into()),
+            serves_clients: true,
             ..Self::new(options)
         }
     }
@@ -84,7 +83,7 @@ impl ActiveConfig {
     pub fn with_options(&self, options: Options) -> Self {
         Self {
             tls: Arc::clone(&self.tls),
-            consumer_policies: self.consumer_policies.clone(),
+            serves_clients: self.serves_clients,
             ..Self::new(options)
         }
     }

@@ -174,7 +174,7 @@ pub(crate) fn check_restored(
     let host = &account.jetstream.host;
     let active = host.broker.config.load();
     let policies = StreamPolicies {
-        policies: active.consumer_policies.as_deref().unwrap_or_default(),
+        policies: &active.consumer_policies,
         account: &account.account.name,
         stream,
     };

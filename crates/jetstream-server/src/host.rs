@@ -105,7 +105,7 @@ impl Host {
 
     /// Whether this is a server, and not a tool that must leave the consumers as they are.
     pub(crate) fn serves_clients(&self) -> bool {
-        self.broker.config.load().consumer_policies.is_some()
+        self.broker.config.load().serves_clients
     }
 
     /// Whether every member of the cluster is known to have protocol `level`.

@@ -59,14 +59,11 @@ async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Host> {
         ports[n],
         routes.join(", ")
     );
-    let mut settings = natterjack_config::Settings::default();
-    settings.load(&text, "test.conf", &mut NoIncludes).unwrap();
-    natterjack_config::Flags::default()
-        .apply_to(&mut settings)
-        .unwrap();
-    settings.check().unwrap();
-    let host = Host::new(natterjack_broker::broker::Broker::new(settings.options, "test").unwrap());
-    let mut cluster = settings.cluster.take().unwrap();
+    let loaded = natterjack_config::load(&text, "test.conf", &mut NoIncludes, Default::default());
+    let options = loaded.unwrap().options;
+    natterjack_config::check(&options).unwrap();
+    let mut cluster = options.cluster.clone().unwrap();
+    let host = Host::new(natterjack_broker::broker::Broker::new(options, "test").unwrap());
     cluster.raft_port = -1;
     route::init(&host.broker, cluster, None);
     host.start_peers().unwrap();

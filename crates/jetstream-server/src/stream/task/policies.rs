@@ -40,7 +40,7 @@ impl StreamContext {
     pub(crate) fn apply_policies(&self, name: &str, config: &mut ConsumerConfig) {
         let active = self.outbox.host.broker.config.load();
         let policies = StreamPolicies {
-            policies: active.consumer_policies.as_deref().unwrap_or_default(),
+            policies: &active.consumer_policies,
             account: &self.outbox.dispatcher.account.name,
             stream: self.group.stream().config(),
         };

@@ -192,6 +192,7 @@ fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<A
     let options = Options {
         tiers: Vec::new(),
         stream_policies: Vec::new(),
+        consumer_policies: Vec::new(),
         store_verify_rate: None,
         trust: None,
         mqtt: Mqtt::default(),

@@ -59,7 +59,4 @@ pub trait JetStreamHooks: Debug + Send + Sync {
 
     /// The stream `name` of `account`, if this server leads it and it is in service.
     fn led_stream(&self, account: &str, name: &str) -> Option<LedStream>;
-
-    /// Whether a server of the cluster runs a version without MQTT 5.
-    fn has_servers_before_mqtt5(&self) -> bool;
 }

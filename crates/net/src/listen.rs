@@ -196,7 +196,7 @@ impl Listener {
     }
 
     /// Backs off after a connection has used a reserved descriptor.
-    pub async fn back_off_for_reserved_fd(&mut self) {
+    async fn back_off_for_reserved_fd(&mut self) {
         self.back_off("too many open files: the remaining descriptors are reserved for the store")
             .await;
     }

@@ -92,10 +92,6 @@ impl JetStreamHooks for JetStream {
         })
     }
 
-    fn has_servers_before_mqtt5(&self) -> bool {
-        self.host.server_before(natterjack_cluster::LEVEL_MIN).is_some()
-    }
-
     fn expects_leader(&self, group: u64) -> bool {
         let Some(meta) = self.meta_group() else {
             return false;

@@ -41,25 +41,14 @@ use crate::router::trace::supports_tracing;
 use crate::system;
 
 /// Accepts leaf nodes until the server shuts down.
-pub(super) async fn accept(broker: Arc<Broker>, leafs: Arc<LeafNodes>, mut listener: Listener) {
-    loop {
-        let Incoming {
-            stream,
-            address,
-            uses_reserved_fd: is_surplus,
-        } = listener.next().await;
-        if is_surplus {
-            drop(stream);
-            listener.back_off_for_reserved_fd().await;
-            continue;
+pub(super) async fn accept(broker: Arc<Broker>, leafs: Arc<LeafNodes>, listener: Listener) {
+    let on_incoming = |incoming: Incoming| {
+        let (unauthenticated, limits) = (&broker.logins.unauthenticated, &broker.options.limits);
+        if !incoming.uses_reserved_fd && unauthenticated.has_capacity(incoming.address.ip(), limits) {
+            admit(&broker, &leafs, Io::tcp(incoming.stream), incoming.address);
         }
-        let limits = &broker.options.limits;
-        if !broker.logins.unauthenticated.has_capacity(address.ip(), limits) {
-            continue;
-        }
-        let _unsupported = stream.set_nodelay(true);
-        admit(&broker, &leafs, Io::tcp(stream), address);
-    }
+    };
+    listener.accept_all(on_incoming).await;
 }
 
 /// Serves a leaf node at `address`.

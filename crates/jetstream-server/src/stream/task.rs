@@ -108,7 +108,6 @@ pub(crate) struct StreamTask {
 
 impl StreamTask {
     pub(crate) fn new(stream: &Arc<Stream>, mut group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
-        group.commit_deliveries_first();
         if let Err(error) = check_texts(group.stream().config()) {
             tracing::error!(
                 "Stream '{} > {}' has text that cannot be routed, so a source or subject may not work until it is updated: {:?}",

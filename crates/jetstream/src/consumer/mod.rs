@@ -98,8 +98,6 @@ pub struct Consumers {
     changed_bytes: usize,
     scratch: Scratch,
     pub(crate) outgoing: outgoing::Outgoing,
-    /// Whether deliveries that need an ack wait for their commit, as of the last run.
-    pub(crate) commits_first: bool,
     /// Whether the stream has other replicas, from which damaged messages can be repaired.
     pub(crate) has_replicas: bool,
     /// Whether damaged messages may be repaired from a bucket.

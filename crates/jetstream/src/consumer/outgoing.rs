@@ -182,6 +182,16 @@ impl Outgoing {
         self.queues.keys().copied().collect()
     }
 
+    /// The waiting deliveries of consumer `id`, oldest first: each message with its ack subject.
+    #[cfg(test)]
+    pub(crate) fn deliveries(&self, id: u32) -> impl Iterator<Item = (&Message, &[u8])> {
+        let items = self.queues.get(&id).into_iter().flatten();
+        items.filter_map(|item| match &item.content {
+            Content::Delivery { message, .. } => Some((message, item.reply.as_deref()?)),
+            Content::Reply | Content::Published => None,
+        })
+    }
+
     /// Asks for another barrier for consumer `id`.
     pub(super) fn fence(&mut self, id: u32) {
         if self.unfenced.last() != Some(&id) {

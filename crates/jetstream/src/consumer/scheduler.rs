@@ -1,7 +1,7 @@
 //! Schedules consumers: round-robin delivery, timers, and collection of their changes for the log.
 
 use natterjack_jsapi::consumer::AckPolicy;
-use natterjack_store::MsgStore;
+use natterjack_store::{MsgStore, seeded};
 
 use super::Consumers;
 use super::admin::has_one_replica;
@@ -97,10 +97,8 @@ impl Consumers {
             let messages = left.messages.min(TURN_MESSAGES);
             let mut turn = Budget { messages, ..left };
             let needs_ack = matches!(consumer.config.ack_policy, AckPolicy::Explicit | AckPolicy::All);
-            let fx =
-                &mut self
-                    .outgoing
-                    .gate(id, self.commits_first && needs_ack && !consumer.is_unlogged, fx);
+            let holds = needs_ack && !consumer.is_unlogged && !seeded::has("delivery-uncommitted");
+            let fx = &mut self.outgoing.gate(id, holds, fx);
             let (stopped, newly_released) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);
             released.extend(newly_released);
             left.messages = left

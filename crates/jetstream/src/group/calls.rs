@@ -152,6 +152,8 @@ impl StreamGroup {
     }
 
     /// Delivers at most `budget` messages, and fewer if they are large. Returns whether there is more to deliver.
+    ///
+    /// A delivery that needs an ack is only chosen here. It is sent when the proposal that records it is committed.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         let more = self.run_consumers(now, fx, budget);
         for (id, barrier) in self.consumers.outgoing.take_barriers(now.mono_ns) {
@@ -175,7 +177,6 @@ impl StreamGroup {
         {
             return false;
         }
-        self.consumers.commits_first = self.commits_first && !seeded::has("delivery-uncommitted");
         self.consumers.has_replicas = self.stream.config.num_replicas > 1;
         self.consumers.has_tier = self.stream.manifest.is_some();
         self.consumers.awaits_bucket =

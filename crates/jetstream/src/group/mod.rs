@@ -12,8 +12,8 @@
 //! - Apply: cannot fail and depends only on the log, so replicas and restarts reach the same state.
 //!
 //! Consumers run ahead of the log. They choose applied messages and process acks at once; their state changes are logged
-//! afterwards in batches, together with the removals that those acks cause. The server lets a delivery that needs an ack
-//! wait for that commit.
+//! afterwards in batches, together with the removals that those acks cause. A delivery that needs an ack
+//! waits for that commit, so that it counts after a crash.
 //!
 //! No pub ack or ack reply is sent before its entry is committed. A crash therefore loses only unconfirmed messages
 //! and acks. The exception is `persist_mode: async`, where messages count as committed before they are synced.
@@ -190,8 +190,6 @@ pub struct StreamGroup {
     last_awaited: Seq,
     json: Vec<u8>,
     restoring: bool,
-    /// See [`Self::commit_deliveries_first`].
-    commits_first: bool,
     /// Barriers of deliveries in `retry_changes`.
     retry_barriers: Vec<Vec<u8>>,
     /// Number of uncommitted stream updates with interest retention. While there are any, all new consumers are logged.
@@ -263,7 +261,6 @@ impl StreamGroup {
             last_awaited: Seq::ZERO,
             json: Vec::new(),
             restoring: false,
-            commits_first: false,
             retry_barriers: Vec::new(),
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
@@ -271,13 +268,6 @@ impl StreamGroup {
             payload_parts: Vec::new(),
             replica: None,
         }
-    }
-
-    /// Makes deliveries that need an ack wait until the log has them, so that they count after a crash. Without this,
-    /// [`Self::run`] delivers at once.
-    #[doc(hidden)]
-    pub const fn commit_deliveries_first(&mut self) {
-        self.commits_first = true;
     }
 
     /// Sets the limits of atomic and fast batches.

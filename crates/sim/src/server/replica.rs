@@ -155,7 +155,6 @@ impl ReplicaHandle {
         let (sender, mut calls) = unbounded_channel();
         let (inbox, events) = (Inbox(sender.clone()), Inbox(sender));
         let sink: Sink = Arc::new(move |event| events.call(|replica, now| replica.on_event(event, now)));
-        group.commit_deliveries_first();
         let driver = ReplicaDriver::new(
             RaftDriver::start(network, log, applied_state, sink).await?,
             &mut group,

@@ -56,18 +56,42 @@ fn confirmations_count_as_unlogged() {
 fn deliveries_pause_until_their_changes_are_logged() {
     // Large sequences make large changes.
     let mut world = World::new(|config| config.first_seq = 1 << 56);
-    push_consumer(&mut world, "to");
+    let id = world.consumer("c", |_| {});
     world.publish("s.a", "1");
-    while world.fx.deliveries.pop().is_some() {
-        assert!(world.group.unlogged_bytes() < 2 * UNLOGGED_BYTES_MAX);
+    world.publish("s.a", "2");
+    world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
+    world.settle();
+    let reply = world.fx.deliveries.remove(0).2;
+    while world.group.unlogged_bytes() <= UNLOGGED_BYTES_MAX {
+        let before = world.group.unlogged_bytes();
+        world.now = world.now.plus(1);
+        send_ack(&mut world, id, &reply, br#"-NAK {"delay":9000000000}"#, None);
+        assert!(world.group.unlogged_bytes() > before);
+    }
+    world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
+    world.group.run(world.now, &mut world.fx, 1);
+    assert_eq!(world.unsent(id), 0);
+    world.settle();
+    assert_eq!(world.take_deliveries(), ["2"]);
+}
+
+#[test]
+fn deliveries_pause_while_many_wait_for_their_commit() {
+    let mut world = World::new(|_| {});
+    let id = push_consumer(&mut world, "to");
+    let payload = "x".repeat(64 * 1024);
+    world.publish("s.a", &payload);
+    world.take_deliveries();
+    for _ in 0..500 {
         world.now = world.now.plus(60 * SECOND);
         world.group.on_tick(world.now, &mut world.fx);
         world.group.run(world.now, &mut world.fx, 1);
     }
-    assert!(world.group.unlogged_bytes() > UNLOGGED_BYTES_MAX);
+    assert_eq!((world.unsent(id), world.fx.deliveries.len()), (128, 0), "8 MiB");
+    world.commit_due();
+    assert_eq!(world.take_deliveries().len(), 128);
     world.settle();
-    world.advance(SECOND);
-    assert_eq!(world.take_deliveries(), ["1"]);
+    assert_eq!(world.take_deliveries(), [payload]);
 }
 
 #[test]

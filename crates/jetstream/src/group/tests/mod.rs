@@ -277,6 +277,18 @@ impl World {
         self.write(proposal)
     }
 
+    /// Commits the proposals that are due, without running the consumers.
+    pub(super) fn commit_due(&mut self) {
+        while let Some(proposal) = self.group.take_proposal(self.now) {
+            self.write(proposal);
+        }
+    }
+
+    /// Number of deliveries of consumer `id` that wait for their commit.
+    pub(super) fn unsent(&mut self, id: u32) -> usize {
+        self.group.consumers().outgoing.deliveries(id).count()
+    }
+
     fn write(&mut self, proposal: Proposal) -> Option<(Ticket, Outcome)> {
         let index = self.append(proposal);
         self.group.committed(index, self.now, &mut self.fx)

@@ -248,9 +248,9 @@ fn the_cursor_is_not_past_the_stream_after_lost_deliveries() {
     let mut world = filled(3);
     let id = world.consumer("c", |_| {});
     world.group.on_pull(id, world.now, b"in", b"2", &mut world.fx);
-    // Deliver, then restart before the deliveries are logged.
+    // Restart after the deliveries are chosen, but before they are logged.
     while world.group.run(world.now, &mut world.fx, 10) {}
-    assert_eq!(world.take_deliveries(), ["1", "2"]);
+    assert_eq!((world.unsent(id), world.fx.deliveries.len()), (2, 0));
     let mut world = world.restart(|c| c.allow_rollup_hdrs = true);
     let id = world.group.consumers().lookup("c").unwrap();
     assert_eq!(counts(&world, id), (3, 0, 0, 0));

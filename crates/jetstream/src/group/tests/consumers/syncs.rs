@@ -111,6 +111,11 @@ fn after_rejected_changes() -> (World, u32, String) {
     }
     world.group.on_pull(id, world.now, b"in", b"2", &mut world.fx);
     world.group.run(world.now, &mut world.fx, 10);
+    let proposal = world.group.take_proposal(world.now).unwrap();
+    world.group.proposed(LogIndex(99), proposal);
+    assert!(world.fx.deliveries.is_empty());
+    // A single server delivers all the same, so that workers can empty a queue whose disk is full.
+    world.group.failed(LogIndex(99), "no space", &mut world.fx);
     let reply = world.fx.deliveries.pop().unwrap().2;
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     let indexes = [LogIndex(100), LogIndex(101)];

@@ -68,6 +68,7 @@ fn a_run_delivers_few_large_messages_and_consumers_take_turns() {
     let (mut runs, mut has_more) = (Vec::<String>::new(), true);
     while has_more {
         has_more = world.group.run(world.now, &mut world.fx, 1000);
+        world.commit_due();
         runs.push(world.fx.deliveries.drain(..).map(|(to, ..)| to).collect());
     }
     assert_eq!(runs, ["aaaa", "bbbb", "aabb", ""]);

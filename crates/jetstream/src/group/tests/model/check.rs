@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
 
-use super::reference::{Model, StoredMessages};
+use super::reference::{Model, ObservedDelivery, StoredMessages};
 use crate::consumer::Consumer;
 
 /// The state that a consumer reports, for comparison with the model.
@@ -37,6 +37,9 @@ pub(super) fn at_rest(
     reported: &Reported<'_>,
     live: &StoredMessages,
 ) -> Result<(), String> {
+    if let Some(unsent) = model.unsent.front() {
+        return Err(format!("chosen but never sent: {unsent:?}"));
+    }
     let cursor = reported.cursor();
     if cursor < model.next {
         return Err(format!("went back from {} to {cursor}", model.next));
@@ -91,8 +94,8 @@ fn floor(model: &Model, reported: &Reported<'_>, live: &StoredMessages) -> Resul
     Ok(())
 }
 
-/// Checks that a crash undid no confirmed ack and lost no pending message, then updates the model to the recovered
-/// state.
+/// Checks that a crash undid no confirmed ack, lost no pending message and forgot no delivery that awaits its ack. Then
+/// updates the model to the recovered state.
 pub(super) fn after_crash(
     model: &mut Model,
     reported: &Reported<'_>,
@@ -121,6 +124,13 @@ pub(super) fn after_crash(
         return Err(format!("{gone} is pending but was removed"));
     }
     let state = &reported.consumer.state;
+    let awaits_ack =
+        |seen: &&ObservedDelivery| model.pending.contains(&seen.sseq) && live.contains_key(&seen.sseq);
+    for seen in model.deliveries.iter().filter(awaits_ack) {
+        if seen.cseq >= state.next_cseq || seen.count > state.count(seen.sseq) {
+            return Err(format!("received but not counted: {seen:?}"));
+        }
+    }
     model.counts = live
         .keys()
         .map(|s| (*s, state.count(*s)))
@@ -134,6 +144,7 @@ pub(super) fn after_crash(
     model.last_cseq = state.next_cseq - 1;
     model.next = cursor;
     model.listed = listed;
+    model.unsent.clear();
     model.deliveries.clear();
     Ok(())
 }

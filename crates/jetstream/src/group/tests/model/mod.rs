@@ -1,5 +1,8 @@
-//! Model-based test of consumers: random schedules of client and admin operations, time and crashes. The model uses
-//! only externally visible output, and is compared with the consumers' reported state after each step.
+//! Model-based test of consumers: random schedules of client and admin operations, time and crashes. The model follows
+//! the consumers' output, and is compared with their reported state after each step.
+//!
+//! A delivery that needs an ack waits for its commit, and the stream may change meanwhile. So the model checks it twice:
+//! against the stream when the consumer chooses it, and against that choice when the client receives it.
 
 mod check;
 mod recorder;

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use natterjack_jsapi::ack::AckSubject;
-
 use super::reference::ObservedDelivery;
 use crate::effect::{Delivery, Effects, SendResult};
 
@@ -43,16 +41,7 @@ impl Effects for Recorder {
         if self.without_interest.contains(&at) {
             return SendResult::NoInterest;
         }
-        let ack = AckSubject::parse(delivery.reply).unwrap();
-        assert_eq!(ack.stream_seq, delivery.message.seq().0);
-        let observed = ObservedDelivery {
-            subject: text(delivery.message.subject()),
-            sseq: ack.stream_seq,
-            cseq: ack.consumer_seq,
-            count: ack.delivered,
-            pending: ack.pending,
-            reply: text(delivery.reply),
-        };
+        let observed = ObservedDelivery::new(delivery.message, delivery.reply);
         self.out.push_back(Output::Delivered(at, observed));
         SendResult::Taken {
             bytes: delivery.message.body().len(),

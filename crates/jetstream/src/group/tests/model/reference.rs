@@ -1,15 +1,19 @@
 //! The reference model of one consumer, updated from its observed output.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_store::Message;
 use natterjack_subject::FilterSet;
+
+use super::recorder::text;
 
 /// Messages that are in the stream: sequence and subject.
 pub(super) type StoredMessages = BTreeMap<u64, String>;
 
 /// A delivery as its receiver sees it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ObservedDelivery {
     pub(super) subject: String,
     pub(super) sseq: u64,
@@ -17,6 +21,21 @@ pub(super) struct ObservedDelivery {
     pub(super) count: u64,
     pub(super) pending: u64,
     pub(super) reply: String,
+}
+
+impl ObservedDelivery {
+    pub(super) fn new(message: &Message, reply: &[u8]) -> Self {
+        let ack = AckSubject::parse(reply).unwrap();
+        assert_eq!(ack.stream_seq, message.seq().0);
+        Self {
+            subject: text(message.subject()),
+            sseq: ack.stream_seq,
+            cseq: ack.consumer_seq,
+            count: ack.delivered,
+            pending: ack.pending,
+            reply: text(reply),
+        }
+    }
 }
 
 /// The model of a consumer.
@@ -38,6 +57,9 @@ pub(super) struct Model {
     pub(super) confirmed: BTreeSet<u64>,
     /// Messages at `max_deliver`.
     pub(super) exceeded: BTreeSet<u64>,
+    /// Deliveries that the consumer has chosen, and the client has not received yet.
+    pub(super) unsent: VecDeque<ObservedDelivery>,
+    /// Deliveries that the client has received.
     pub(super) deliveries: Vec<ObservedDelivery>,
 }
 
@@ -55,6 +77,7 @@ impl Model {
             done: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             exceeded: BTreeSet::new(),
+            unsent: VecDeque::new(),
             deliveries: Vec::new(),
         }
     }
@@ -81,8 +104,8 @@ impl Model {
                 .count()
     }
 
-    /// Checks and records a delivery.
-    pub(super) fn delivered(&mut self, seen: ObservedDelivery, live: &StoredMessages) -> Result<(), String> {
+    /// Checks and records a delivery that the consumer has chosen.
+    pub(super) fn chosen(&mut self, seen: ObservedDelivery, live: &StoredMessages) -> Result<(), String> {
         let ObservedDelivery {
             sseq, cseq, count, ..
         } = seen;
@@ -116,6 +139,21 @@ impl Model {
             self.done.insert(sseq);
         } else {
             self.pending.insert(sseq);
+        }
+        self.unsent.push_back(seen);
+        Ok(())
+    }
+
+    /// Checks and records a delivery that the client has received.
+    pub(super) fn received(&mut self, seen: ObservedDelivery) -> Result<(), String> {
+        let expected = self.unsent.pop_front();
+        if expected.as_ref() != Some(&seen) {
+            return Err(format!(
+                "sent {seen:?}, but {expected:?} was waiting for its commit"
+            ));
+        }
+        if self.confirmed.contains(&seen.sseq) {
+            return Err(format!("sent after its ack was confirmed: {seen:?}"));
         }
         self.deliveries.push(seen);
         Ok(())

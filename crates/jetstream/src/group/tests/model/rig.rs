@@ -14,7 +14,7 @@ use natterjack_subject::FilterSet;
 use tempfile::TempDir;
 
 use super::recorder::{Output, Recorder, text};
-use super::reference::{Model, StoredMessages};
+use super::reference::{Model, ObservedDelivery, StoredMessages};
 use super::schedule::{SUBJECTS, Schedule};
 use crate::clock::Now;
 use crate::consumer::{CheckContext, Limits, Names, config};
@@ -61,6 +61,17 @@ pub(super) fn names() -> Names {
         stream: "S".into(),
         ..Names::default()
     }
+}
+
+fn choose(model: &mut Model, seen: ObservedDelivery, live: &StoredMessages, now: Now) -> Result<(), String> {
+    if model
+        .config
+        .pause_until
+        .is_some_and(|until| until.0 > now.wall_ns)
+    {
+        return Err(format!("delivered while paused: {seen:?}"));
+    }
+    model.chosen(seen, live)
 }
 
 impl Rig {
@@ -222,7 +233,7 @@ impl Rig {
         }
     }
 
-    /// Feeds the recorded output to the models.
+    /// Feeds the models the recorded output, and the deliveries that have started to wait for their commit.
     fn feed_models(&mut self) {
         while let Some(out) = self.fx.out.pop_front() {
             let result = match out {
@@ -230,13 +241,12 @@ impl Rig {
                     let Some(model) = self.models.get_mut(at).and_then(Option::as_mut) else {
                         continue;
                     };
-                    let paused = model.config.pause_until.is_some_and(|t| t.0 > self.now.wall_ns);
-                    let result = model.delivered(seen, &self.live);
-                    if paused {
-                        Err(format!("consumer {at} delivers while paused"))
-                    } else {
-                        result
-                    }
+                    // Without acks, a delivery does not wait for its commit.
+                    let chosen = match model.config.ack_policy {
+                        AckPolicy::None => choose(model, seen.clone(), &self.live, self.now),
+                        _ => Ok(()),
+                    };
+                    chosen.and_then(|()| model.received(seen))
                 }
                 Output::Exceeded(name, sseq) => {
                     let named = |m: &&mut Model| m.config.name == name;
@@ -254,6 +264,14 @@ impl Rig {
             };
             if let Err(why) = result {
                 self.failure.get_or_insert(why);
+            }
+        }
+        for model in self.models.iter_mut().flatten() {
+            let waiting = self.group.consumers().outgoing.deliveries(model.id);
+            for (message, reply) in waiting.skip(model.unsent.len()) {
+                if let Err(why) = choose(model, ObservedDelivery::new(message, reply), &self.live, self.now) {
+                    self.failure.get_or_insert(why);
+                }
             }
         }
     }

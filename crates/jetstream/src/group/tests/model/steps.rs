@@ -7,7 +7,7 @@ use natterjack_jsapi::stream::Retention;
 use natterjack_store::{GroupId, StreamOptions};
 
 use super::check::{Reported, after_crash, at_rest};
-use super::recorder::Recorder;
+use super::recorder::{Output, Recorder};
 use super::reference::{Model, ObservedDelivery};
 use super::rig::{MS, Rig, names, open};
 use super::schedule::{FILTERS, SUBJECTS, Step, set_filter};
@@ -240,8 +240,16 @@ impl Rig {
     }
 
     fn crash(&mut self) -> Result<(), String> {
-        // Make deliveries that are never logged.
+        // Choose deliveries that are never logged. Only those without acks may be sent.
         while self.group.run(self.now, &mut self.fx, 1000) {}
+        for out in &self.fx.out {
+            if let Output::Delivered(at, seen) = out
+                && let Some(Some(model)) = self.models.get(*at)
+                && model.config.ack_policy != AckPolicy::None
+            {
+                return Err(format!("sent before its commit: {seen:?}"));
+            }
+        }
         let without_interest = self.fx.without_interest.clone();
         let all = 0..self.models.len();
         self.fx.without_interest.extend(all);

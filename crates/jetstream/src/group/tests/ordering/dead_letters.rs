@@ -50,7 +50,6 @@ fn a_skip_lets_a_blocked_key_go_on() {
 #[test]
 fn a_redriven_message_goes_first_and_once_and_survives_crashes() {
     let (mut world, id) = blocked();
-    world.group.commit_deliveries_first();
     assert_eq!(
         world.group.redrive(id, &request(), world.now),
         Ok(redrive::QUEUED)

@@ -86,6 +86,7 @@ fn a_blocked_key_costs_bounded_work_and_no_memory() {
         .group
         .on_pull(id, world.now, b"in", FETCH.as_bytes(), &mut world.fx);
     world.group.run(world.now, &mut world.fx, 64);
+    world.commit_due();
     assert_eq!(
         world.take_deliveries(),
         ["later"],
@@ -127,7 +128,7 @@ fn a_key_is_unlocked_only_by_the_commit_of_its_ack() {
         .group
         .on_ack(id, world.now, &ack, (b"+ACK", None), &mut world.fx);
     while world.group.run(world.now, &mut world.fx, 1000) {}
-    assert!(world.fx.deliveries.is_empty());
+    assert_eq!((world.unsent(id), world.fx.deliveries.len()), (0, 0));
     world.settle();
     assert_eq!(world.take_deliveries().len(), 1);
 }

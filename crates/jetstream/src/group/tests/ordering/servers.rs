@@ -1,4 +1,4 @@
-//! The servers of a model, which commit deliveries before they send them.
+//! The servers of a model.
 
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::StreamConfig;
@@ -19,15 +19,9 @@ impl Servers {
     /// Creates `stream` with the consumer `c`.
     pub(super) fn new(is_replicated: bool, stream: &StreamConfig, config: &ConsumerConfig) -> Self {
         let mut servers = if is_replicated {
-            let mut pair = ReplicaPair::of(stream);
-            pair.replicas
-                .iter_mut()
-                .for_each(|replica| replica.group.commit_deliveries_first());
-            Self::Two(Box::new(pair))
+            Self::Two(Box::new(ReplicaPair::of(stream)))
         } else {
-            let mut world = World::new(|own| own.clone_from(stream));
-            world.group.commit_deliveries_first();
-            Self::One(Some(Box::new(world)))
+            Self::One(Some(Box::new(World::new(|own| own.clone_from(stream)))))
         };
         let (group, _, now) = servers.leader();
         let create = group.prepare_consumer("c".into(), config.clone(), now);
@@ -83,8 +77,7 @@ impl Servers {
     pub(super) fn fail(&mut self, config: &StreamConfig, rng: &mut SeededRng) {
         match self {
             Self::One(world) => {
-                let mut crashed = world.take().unwrap().crash(|own| own.clone_from(config));
-                crashed.group.commit_deliveries_first();
+                let crashed = world.take().unwrap().crash(|own| own.clone_from(config));
                 *world = Some(Box::new(crashed));
             }
             Self::Two(pair) if rng.below(2) == 0 => pair.hand_over("c", usize::from(rng.below(2) == 0)),

@@ -87,7 +87,6 @@ fn a_removed_message_keeps_its_key_through_a_crash() {
     for (is_purged, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
         let latest = |config: &mut natterjack_jsapi::stream::StreamConfig| config.max_msgs_per_subject = 1;
         let mut world = World::new(latest);
-        world.group.commit_deliveries_first();
         world.publish("s.a", "old");
         let id = ordered(&mut world);
         let (_, reply) = world.pull_as(id, "a", 1).remove(0);

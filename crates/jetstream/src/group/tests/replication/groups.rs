@@ -34,6 +34,8 @@ struct World {
     in_flight: VecDeque<InFlight>,
     staying: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
+    /// Ack subjects of the deliveries that the client has not handled yet.
+    received: Vec<String>,
     confirmed: BTreeSet<u64>,
     /// Number of groups so far.
     groups: usize,
@@ -70,6 +72,7 @@ impl World {
             in_flight: VecDeque::new(),
             staying: [1, 2].into(),
             delivered: BTreeSet::new(),
+            received: Vec::new(),
             confirmed: BTreeSet::new(),
             groups: 0,
         }
@@ -88,7 +91,7 @@ impl World {
     /// Commits what the stream has proposed, and starts the members of a new group.
     fn settle_stream(&mut self) {
         self.pair.settle();
-        self.collect_confirmations();
+        self.collect_output();
         let key = self
             .pair
             .leader()
@@ -140,8 +143,8 @@ impl World {
                     },
                 );
             }
+            self.collect_output();
         }
-        self.collect_confirmations();
     }
 
     /// Elects member `next`. The entry in flight is committed if `is_kept`.
@@ -209,8 +212,19 @@ impl World {
         }
     }
 
-    /// Collects ack confirmations, whose reply subject ends in the stream sequence.
-    fn collect_confirmations(&mut self) {
+    /// Collects deliveries, and ack confirmations, whose reply subject ends in the stream sequence.
+    fn collect_output(&mut self) {
+        for replica in &mut self.pair.replicas {
+            for (_, _, reply, _) in replica.fx.deliveries.extract_if(.., |(to, ..)| to == "in") {
+                let seq = AckSubject::parse(reply.as_bytes()).unwrap().stream_seq;
+                assert!(
+                    !self.confirmed.contains(&seq),
+                    "{seq} was delivered after its confirmed ack"
+                );
+                self.delivered.insert(seq);
+                self.received.push(reply);
+            }
+        }
         for replica in &mut self.pair.replicas {
             let confirmations = replica.fx.sent.extract_if(.., |(to, _)| to.starts_with("told."));
             self.confirmed
@@ -226,33 +240,44 @@ impl World {
         (0..2).filter(serves).collect()
     }
 
-    /// Pulls on the serving replica, and acknowledges the messages that `acks` selects. Returns the delivered
-    /// sequences.
-    fn consume(&mut self, mut acks: impl FnMut(u64) -> bool) -> Vec<u64> {
-        self.collect_confirmations();
-        let (serving, mut received) = (self.serving(), Vec::new());
+    /// Pulls on the serving replica. Its deliveries wait for their commit.
+    fn pull(&mut self) {
+        self.collect_output();
+        let serving = self.serving();
         assert!(serving.len() <= 1, "both replicas serve");
         for at in serving {
             let (now, replica) = (self.pair.now, &mut self.pair.replicas[at]);
             let body = br#"{"batch":5,"no_wait":true}"#;
             replica.group.on_pull(ID, now, b"in", body, &mut replica.fx);
             while replica.group.run(now, &mut replica.fx, 1000) {}
-            for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
-                let ack = AckSubject::parse(reply.as_bytes()).unwrap();
-                let (seq, confirm_to) = (ack.stream_seq, format!("told.{}", ack.stream_seq));
-                assert!(
-                    !self.confirmed.contains(&seq),
-                    "{seq} was delivered after its confirmed ack"
-                );
-                received.push(seq);
-                if acks(seq) {
-                    let body = (b"+ACK".as_slice(), Some(confirm_to.as_bytes()));
-                    replica.group.on_ack(ID, now, &ack, body, &mut replica.fx);
-                }
+            assert!(replica.fx.deliveries.is_empty(), "delivered before the commit");
+        }
+    }
+
+    /// Acknowledges those of the received messages that `acks` selects. Returns the sequences of all of them.
+    fn acknowledge(&mut self, mut acks: impl FnMut(u64) -> bool) -> Vec<u64> {
+        let (serving, mut seqs) = (self.serving().first().copied(), Vec::new());
+        for reply in std::mem::take(&mut self.received) {
+            let ack = AckSubject::parse(reply.as_bytes()).unwrap();
+            seqs.push(ack.stream_seq);
+            if let Some(at) = serving.filter(|_| acks(ack.stream_seq)) {
+                let (replica, confirm_to) = (&mut self.pair.replicas[at], format!("told.{}", ack.stream_seq));
+                let body = (b"+ACK".as_slice(), Some(confirm_to.as_bytes()));
+                replica
+                    .group
+                    .on_ack(ID, self.pair.now, &ack, body, &mut replica.fx);
             }
         }
-        self.delivered.extend(&received);
-        received
+        seqs
+    }
+
+    /// Pulls, commits the deliveries in whichever log records them, and [acknowledges](Self::acknowledge).
+    fn consume(&mut self, acks: impl FnMut(u64) -> bool) -> Vec<u64> {
+        self.pull();
+        self.settle_stream();
+        self.run();
+        self.commit();
+        self.acknowledge(acks)
     }
 
     fn publish(&mut self, count: usize) {
@@ -303,6 +328,8 @@ fn the_provisional_leader_serves_without_interruption() {
     world.settle();
     assert_eq!((world.groups, world.serving()), (1, vec![0]));
     world.publish(1);
+    world.run();
+    world.commit();
     assert_eq!(world.pair.leader().fx.deliveries.len(), 1);
     world.pair.end();
 }
@@ -400,7 +427,11 @@ fn confirmed_acks_hold_under_random_changes_of_leaders_and_groups() {
         for _ in 0..300 {
             match rng.below(20) {
                 0 | 1 => world.publish(2),
-                2..=5 => drop(world.consume(|_| rng.below(4) > 0)),
+                2 | 3 => drop(world.consume(|_| rng.below(4) > 0)),
+                4 | 5 => {
+                    drop(world.acknowledge(|_| rng.below(4) > 0));
+                    world.pull();
+                }
                 6..=8 => world.run(),
                 9 | 10 => world.commit(),
                 11 => world.plan(),

@@ -74,6 +74,8 @@ pub(crate) struct ReplicaPair {
     /// Payloads that were acknowledged, by sequence.
     acknowledged: BTreeMap<u64, String>,
     published: u64,
+    /// Number of deliveries that `consume` has acknowledged.
+    acks: u64,
 }
 
 impl ReplicaPair {
@@ -93,6 +95,7 @@ impl ReplicaPair {
             outcomes: Vec::new(),
             acknowledged: BTreeMap::new(),
             published: 0,
+            acks: 0,
         };
         pair.replicas[0].group.lead(now);
         pair
@@ -246,7 +249,7 @@ impl ReplicaPair {
         group.propose(command, None);
     }
 
-    /// Pulls, and acknowledges a random part of the deliveries.
+    /// Pulls, and acknowledges a random part of the deliveries that have arrived since the last call.
     fn consume(&mut self, name: &str, rng: &mut SeededRng) {
         let now = self.now;
         let Some((at, id)) = self.serving(name) else {
@@ -256,12 +259,19 @@ impl ReplicaPair {
         let body = br#"{"batch":5,"no_wait":true}"#;
         replica.group.on_pull(id, now, b"in", body, &mut replica.fx);
         cold::run(&mut replica.group, now, &mut replica.fx);
-        for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
+        let is_own = |reply: &str| AckSubject::parse(reply.as_bytes()).unwrap().consumer == name.as_bytes();
+        let recorders = self.replicas.iter_mut().map(|replica| &mut replica.fx);
+        let arrived: Vec<_> = recorders
+            .flat_map(|fx| fx.deliveries.extract_if(.., |d| is_own(&d.2)))
+            .collect();
+        let replica = &mut self.replicas[at];
+        for (_, _, reply, _) in arrived {
             if rng.below(3) > 0 {
                 let ack = AckSubject::parse(reply.as_bytes()).unwrap();
                 replica
                     .group
                     .on_ack(id, now, &ack, (b"+ACK", None), &mut replica.fx);
+                self.acks += 1;
             }
         }
     }
@@ -363,6 +373,7 @@ fn replicas_agree_and_keep_acknowledged_messages() {
     for seed in 0..4 {
         let pair = run(seed, |c| c.duplicate_window.0 = (10 * SECOND).cast_signed());
         assert!(pair.acknowledged.len() > 50, "only {}", pair.acknowledged.len());
+        assert!(pair.acks > 10, "only {} acks of deliveries", pair.acks);
         pair.assert_acknowledged_stored();
         pair.end();
     }

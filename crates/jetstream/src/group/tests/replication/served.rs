@@ -17,7 +17,9 @@ fn pull(pair: &mut ReplicaPair, count: usize) -> Vec<String> {
         .group
         .on_pull(id, now, b"in", body.as_bytes(), &mut replica.fx);
     while replica.group.run(now, &mut replica.fx, 1000) {}
-    let deliveries = std::mem::take(&mut replica.fx.deliveries);
+    assert!(replica.fx.deliveries.is_empty(), "nothing is committed yet");
+    pair.settle();
+    let deliveries = std::mem::take(&mut pair.replicas[at].fx.deliveries);
     deliveries.into_iter().map(|(_, _, reply, _)| reply).collect()
 }
 
@@ -29,6 +31,14 @@ fn ack(pair: &mut ReplicaPair, reply: &str, confirm_to: &[u8]) {
     replica
         .group
         .on_ack(id, now, &ack, (b"+ACK", Some(confirm_to)), &mut replica.fx);
+}
+
+/// Advances the time beyond the ack wait, also for the follower's clock.
+fn end_ack_waits(pair: &mut ReplicaPair) {
+    pair.now = pair.now.plus(9 * SECOND);
+    let (at, _) = pair.serving("c").expect("somebody serves it");
+    let replica = &mut pair.replicas[at];
+    replica.group.on_tick(pair.now, &mut replica.fx);
 }
 
 fn served_by_follower(retention: Retention) -> ReplicaPair {
@@ -75,10 +85,7 @@ fn a_follower_serves_and_its_acks_remove_messages() {
     pair.hand_over("c", 0);
     pair.settle();
     assert_eq!(pair.serving("c").unwrap().0, 0);
-    pair.now = pair.now.plus(2 * SECOND);
-    let now = pair.now;
-    let leader = pair.leader();
-    leader.group.on_tick(now, &mut leader.fx);
+    end_ack_waits(&mut pair);
     let redelivered: Vec<Seq> = pull(&mut pair, 5)
         .iter()
         .map(|reply| Seq(AckSubject::parse(reply.as_bytes()).unwrap().stream_seq))
@@ -118,6 +125,8 @@ fn a_follower_keeps_its_consumer_across_stream_leader_changes() {
     pair.swap_leader(0);
     pair.settle();
     assert_eq!(pair.serving("c").unwrap().0, 1, "it keeps serving as a follower");
+    assert_eq!(pull(&mut pair, 1).len(), 1, "the first two count as delivered");
+    end_ack_waits(&mut pair);
     assert_eq!(pull(&mut pair, 5).len(), 3);
     pair.assert_agree("after two changes of leaders");
     pair.end();
@@ -138,7 +147,7 @@ fn late_reports_are_void() {
     pair.leader().group.on_report(2, &report, now);
     pair.settle();
     let info = pair.leader().group.consumer_info(1, now).unwrap();
-    assert_eq!((info.delivered.consumer_seq, info.ack_floor.stream_seq), (0, 0));
+    assert_eq!((info.delivered.consumer_seq, info.ack_floor.stream_seq), (1, 0));
     assert!(pair.replicas[1].fx.sent.iter().all(|(to, _)| to != "told"));
     pair.assert_agree("after a late report");
     pair.end();
@@ -157,6 +166,7 @@ fn unreported_acks_are_not_confirmed_when_the_consumer_comes_back() {
     ack(&mut pair, &received[1], b"told");
     pair.hand_over("c", 1);
     pair.settle();
+    end_ack_waits(&mut pair);
     assert_eq!(pull(&mut pair, 2).len(), 2);
     assert!(pair.replicas[1].fx.sent.iter().all(|(to, _)| to != "told"));
     pair.end();

@@ -34,7 +34,6 @@ use std::time::Duration;
 use natterjack_broker::preempt;
 use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::{Routed, no_responders};
-use natterjack_cluster::LEVEL_WORKERS;
 use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
@@ -74,9 +73,6 @@ const ROUND_MESSAGES: usize = 1024;
 const ITEM_STEPS: usize = 16;
 /// Interval of the checks whether an overloaded store has caught up.
 const OVERLOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// Interval of the checks whether the other servers are upgraded, nanoseconds.
-const VERSION_CHECK_INTERVAL_NS: u64 = 250_000_000;
 /// Number of tokens in a v1 flow control subject.
 const FLOW_TOKENS: usize = 5;
 
@@ -99,15 +95,13 @@ pub(crate) struct StreamTask {
     pub(super) upkeep: Upkeep,
     pub(crate) tiering: Tiering,
     overflow: Overflow,
-    /// When to check next whether all servers read what consumers record, monotonic; `None` once they do.
-    version_check_at: Option<u64>,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
     ended: Option<Reply<Ended>>,
 }
 
 impl StreamTask {
-    pub(crate) fn new(stream: &Arc<Stream>, mut group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
+    pub(crate) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
         if let Err(error) = check_texts(group.stream().config()) {
             tracing::error!(
                 "Stream '{} > {}' has text that cannot be routed, so a source or subject may not work until it is updated: {:?}",
@@ -140,7 +134,6 @@ impl StreamTask {
             upkeep: Upkeep::default(),
             tiering: Tiering::default(),
             overflow: Overflow::default(),
-            version_check_at: Some(0),
             fast_batches: Vec::new(),
             ended: None,
         };
@@ -245,9 +238,6 @@ impl StreamTask {
         let bytes = inbox.bytes;
         let now = time::now();
         let mut published = 0;
-        if self.version_check_at.is_some_and(|at| at <= now.mono_ns) {
-            self.check_versions(now);
-        }
         let replicas = self.cx.group.stream().config().num_replicas;
         self.cx
             .outbox
@@ -314,12 +304,6 @@ impl StreamTask {
         }
         self.tiering.end_round(&mut self.cx);
         has_more || is_overloaded
-    }
-
-    fn check_versions(&mut self, now: Now) {
-        let has_older = !self.cx.outbox.host.all_have_level(LEVEL_WORKERS);
-        self.cx.group.set_older_servers(has_older);
-        self.version_check_at = has_older.then(|| now.mono_ns.saturating_add(VERSION_CHECK_INTERVAL_NS));
     }
 
     /// Processes the consumers that were created, updated, deleted or moved since the last call.

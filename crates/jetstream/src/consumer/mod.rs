@@ -69,7 +69,6 @@ pub(crate) const CONSUMER_DELETED: &str = "409 Consumer Deleted";
 
 /// All consumers of one stream.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Consumers {
     names: Arc<Names>,
     /// The consumers by id. Ids are not reused, so there are far more of them than consumers.
@@ -83,8 +82,6 @@ pub struct Consumers {
     unfiltered: Vec<u32>,
     /// Consumers that have or had `natterjack.*` settings.
     with_settings: BTreeSet<u32>,
-    /// Whether another server may be unable to read all changes.
-    pub(crate) has_older_servers: bool,
     /// Consumers whose pending messages may no longer match their filters, after a filter update.
     stale_pending: BTreeSet<u32>,
     /// Consumers that have met an offloaded message since the last fetch.

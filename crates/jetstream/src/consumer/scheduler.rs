@@ -195,9 +195,6 @@ impl Consumers {
         let counted = std::mem::take(&mut consumer.counted_bytes);
         self.changed_bytes = self.changed_bytes.saturating_sub(counted);
         consumer.is_dirty = false;
-        if self.has_older_servers && consumer.tracker.is_some() {
-            consumer.deltas = delta::for_older_servers(&consumer.deltas);
-        }
         let taken = TakenChanges {
             id,
             changes: std::mem::take(&mut consumer.deltas),

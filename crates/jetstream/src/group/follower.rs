@@ -432,10 +432,9 @@ impl StreamGroup {
     }
 }
 
-/// Creates an empty consumer set for server `me`, in place of the one `before`.
-pub(super) fn empty_consumers(names: crate::consumer::Names, me: u64, before: &Consumers) -> Consumers {
+/// Creates an empty consumer set for server `me`.
+pub(super) fn empty_consumers(names: crate::consumer::Names, me: u64) -> Consumers {
     let mut consumers = Consumers::new(names);
-    consumers.has_older_servers = before.has_older_servers;
     consumers.set_server(me);
     consumers
 }

@@ -55,7 +55,7 @@ impl StreamGroup {
             consumers: AppliedConsumers::decode(&mut bytes.as_slice()).unwrap_or_default(),
             ..ReplicationState::default()
         }));
-        self.consumers = follower::empty_consumers(self.names.clone(), 0, &self.consumers);
+        self.consumers = follower::empty_consumers(self.names.clone(), 0);
         self.stream.dedup.track_in_flight_separately();
         self.restoring = true;
     }
@@ -105,7 +105,7 @@ impl StreamGroup {
         let mut bytes = Vec::new();
         replica.consumers.encode(&mut bytes);
         let store = self.stream.store.as_mut();
-        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me, &self.consumers);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
         if !seeded::has("consumers-forgotten") {
             let _intact = self.consumers.decode(&mut bytes.as_slice(), store, now);
         }
@@ -163,7 +163,7 @@ impl StreamGroup {
         self.retry_changes.clear();
         self.retry_barriers.clear();
         self.consumers.end_requests(LEADERSHIP_CHANGE, fx);
-        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me, &self.consumers);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
         let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];
         waiters.extend(self.in_flight.drain(..).map(|(_, _, waiters)| waiters));
         waiters.extend(self.closed.drain(..).map(|(_, waiters)| waiters));

@@ -15,13 +15,6 @@ const SWEEP_REMOVALS_MAX: usize = 100_000;
 const SWEEP_PAUSE_NS: u64 = 20_000;
 
 impl StreamGroup {
-    /// Sets whether another server of the cluster may run a version below protocol level 6. The consumers then do not log
-    /// which worker holds a delivery.
-    #[doc(hidden)]
-    pub const fn set_older_servers(&mut self, has_older_servers: bool) {
-        self.consumers.has_older_servers = has_older_servers;
-    }
-
     /// Handles a redrive request for consumer `id`, and returns the state of its dead letter.
     ///
     /// # Errors

@@ -37,8 +37,7 @@ impl StreamGroup {
         let server = group_leader.or_else(|| replica.consumers.owner(id).map(|owner| owner.server));
         let mut info = info.or_else(|| {
             let created = replica.consumers.created(id)?;
-            let mut temporary =
-                follower::empty_consumers(self.names.clone(), replica.served.me, &self.consumers);
+            let mut temporary = follower::empty_consumers(self.names.clone(), replica.served.me);
             temporary.apply_create(&created, self.stream.store.as_mut(), now);
             temporary.info(id, now)
         })?;

@@ -65,9 +65,6 @@ pub(crate) enum Change<'a> {
     Copied { sseq: u64 },
 }
 
-/// Opcodes of protocol level 6 that consumers write without any new setting, and that older servers cannot read.
-const OPTIONAL: std::ops::RangeInclusive<u8> = 18..=24;
-
 fn put(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         out.push(n.to_le_bytes()[0] | 0x80);
@@ -222,19 +219,6 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
             _ => return None,
         })
     })
-}
-
-/// Returns `changes` without those that a server below protocol level 6 cannot read.
-pub(crate) fn for_older_servers(changes: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for change in iterate(changes) {
-        let at = out.len();
-        change.encode(&mut out);
-        if OPTIONAL.contains(&out[at]) {
-            out.truncate(at);
-        }
-    }
-    out
 }
 
 /// Encodes a reset to `next`.

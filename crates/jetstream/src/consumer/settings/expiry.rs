@@ -106,18 +106,17 @@ impl Consumers {
 
     /// Starts the dead letters of `expired` messages, and returns the messages that must stay until these are stored.
     pub(crate) fn on_expired(&mut self, expired: &[Due], store: &dyn MsgStore, now: Now) -> BTreeSet<u64> {
-        let (mut kept, has_older_servers) = (BTreeSet::new(), self.has_older_servers);
+        let mut kept = BTreeSet::new();
         for id in self.with_settings.clone() {
             let Some(consumer) = self.get_mut(id) else {
                 continue;
             };
             let uncopied = consumer.uncopied(expired, store);
             kept.extend(&uncopied);
-            // Older servers cannot read the record of a copy. They rule out the setting, but not its default.
-            let may_copy = consumer.tracker.as_ref().is_some_and(|tracker| {
-                tracker.copies_expired()
-                    && (!has_older_servers || tracker.settings.dead_letter_expired.is_some())
-            });
+            let may_copy = consumer
+                .tracker
+                .as_ref()
+                .is_some_and(|tracker| tracker.copies_expired());
             if may_copy && !consumer.is_remote {
                 consumer.copy_expired(uncopied);
                 self.reschedule(id, now);

@@ -3,5 +3,4 @@
 
 #[cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 pub mod archive;
-mod compat;
 pub mod filestore;

@@ -8,9 +8,6 @@ use crate::limits::{
     FAST_BATCHES_TOTAL_MAX,
 };
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Places, Room};
-
 /// Counts open batches across all streams of a server, like a semaphore.
 #[derive(Debug)]
 pub struct BatchPermits {

@@ -10,9 +10,6 @@ use natterjack_store::Message;
 
 use crate::consumer::WaitingPulls;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Handed;
-
 /// Result of sending a message to a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendResult {

@@ -11,7 +11,6 @@ pub mod allowance;
 pub mod batching;
 pub mod clock;
 pub mod command;
-mod compat;
 pub mod consumer;
 pub mod direct;
 pub mod effect;
@@ -41,6 +40,3 @@ pub use group::{
     Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, pack_messages, try_pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
-
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Group, GroupAct, Grouped, Handed, SeenConsumer};

@@ -32,7 +32,6 @@
 mod batch;
 mod codec;
 mod cold;
-mod compat;
 mod crypto;
 mod damage;
 pub mod disk;
@@ -82,9 +81,6 @@ pub use traits::{
     Due, IgnoreRemoved, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep,
 };
 pub use worker::Wake;
-
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Borrower, Calls, Group, Passing, Rounds, Unheard};
 
 /// Runs the example of the README.
 #[cfg(doctest)]

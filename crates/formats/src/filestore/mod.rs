@@ -36,8 +36,5 @@ pub use sources::{Position, SourcesState};
 pub use walk::{Found, Layout, Walk};
 pub use write::BlockWriter;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Sums;
-
 #[cfg(test)]
 mod tests;

@@ -26,26 +26,6 @@ pub(crate) struct AckEffects {
     pub(crate) wants_reply: bool,
 }
 
-/// Effects of an acknowledgement, for callers that use consumers without a [`StreamGroup`](crate::StreamGroup).
-#[derive(Debug, Default)]
-pub struct AckOutcome {
-    /// Messages that the consumer no longer needs, as inclusive sequence ranges.
-    pub let_go: Vec<(u64, u64)>,
-    /// Whether the client expects a reply once the ack is durable.
-    pub answer: bool,
-}
-
-impl From<AckEffects> for AckOutcome {
-    fn from(acked: AckEffects) -> Self {
-        let mut released = acked.released;
-        released.extend(acked.untracked.map(|seq| (seq, seq)));
-        Self {
-            let_go: released,
-            answer: acked.wants_reply,
-        }
-    }
-}
-
 /// How deliveries have ended since this server began to serve a consumer, for monitoring.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,18 +62,7 @@ impl AckCounts {
 }
 
 impl Consumers {
-    /// Handles an acknowledgement for consumer `id`.
-    pub fn on_ack(
-        &mut self,
-        id: u32,
-        now: Now,
-        ack: &AckSubject<'_>,
-        (body, reply): (&[u8], Option<&[u8]>),
-        fx: &mut dyn Effects,
-    ) -> AckOutcome {
-        self.acknowledge(id, now, ack, body, reply, fx).into()
-    }
-
+    /// How the deliveries of consumer `id` have ended.
     #[doc(hidden)]
     #[must_use]
     pub fn ack_counts(&self, id: u32) -> AckCounts {
@@ -392,7 +361,7 @@ mod tests {
 
     fn send_ack(consumers: &mut Consumers, body: &str) {
         let ack = AckSubject::parse(b"$JS.ACK.S.c.1.1.1.0.0").unwrap();
-        consumers.acknowledge(ID, START, &ack, body.as_bytes(), None, &mut Silent);
+        consumers.on_ack(ID, START, &ack, body.as_bytes(), None, &mut Silent);
     }
 
     fn leader(store: &mut dyn MsgStore) -> Consumers {

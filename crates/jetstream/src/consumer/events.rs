@@ -160,7 +160,7 @@ impl Consumers {
     }
 
     /// Handles an acknowledgement, if the consumer is served here.
-    pub(crate) fn acknowledge(
+    pub(crate) fn on_ack(
         &mut self,
         id: u32,
         now: Now,

@@ -33,8 +33,8 @@ use natterjack_subject::FilterTrie;
 use crate::clock::Now;
 use crate::effect::Effects;
 use crate::effect::Level;
+pub use ack::AckCounts;
 pub(crate) use ack::AckEffects;
-pub use ack::{AckCounts, AckOutcome};
 pub(crate) use admin::clamp_replicas;
 pub use admin::replicas;
 pub use config::{CheckContext, Limits, check_group_name};
@@ -60,9 +60,6 @@ pub(crate) use replication::own_group::{
 pub(crate) use replication::owner::{ConsumerReport, LEADERSHIP_CHANGE, Owner};
 pub use reporting::explain::Reason;
 pub(crate) use start::{starting_point, starts_without_scan};
-
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{FOUNDED, How, Pair, Surroundings};
 
 /// Status for the pull requests of a deleted consumer.
 pub(crate) const CONSUMER_DELETED: &str = "409 Consumer Deleted";

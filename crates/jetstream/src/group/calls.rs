@@ -36,7 +36,7 @@ impl StreamGroup {
         (body, reply): (&[u8], Option<&[u8]>),
         fx: &mut dyn Effects,
     ) {
-        let outcome = self.consumers.acknowledge(id, now, ack, body, reply, fx);
+        let outcome = self.consumers.on_ack(id, now, ack, body, reply, fx);
         let AckEffects {
             released,
             untracked,

@@ -28,9 +28,6 @@ pub use external::{COPIED, RemoteSource, Request, SourceEvent, removal};
 pub use upstream::{Next, Page, PageRequest, Position, Start};
 pub(crate) use upstream::{Upstream, parse_source_header};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Arrived, Ask, Copier, Crossing};
-
 /// Separates filters, and destinations, in index names.
 const LIST_SEPARATOR: &str = "\x0c";
 

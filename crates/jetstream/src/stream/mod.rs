@@ -45,9 +45,6 @@ pub(crate) use open_batches::{AbandonReason, AtomicBatches, BatchOutcome, Buffer
 pub use publish::{Incoming, Verdict};
 pub(crate) use sourced::CopyResult;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Alone;
-
 /// State of messages in flight, which are not applied yet.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {

@@ -21,9 +21,6 @@ use defaults::fill_defaults;
 pub use policy::check_group_name;
 use policy::{check_flow_ack, check_groups, check_start};
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Surroundings;
-
 /// Minimum `idle_heartbeat`.
 const HEARTBEAT_MIN: Nanos = Nanos::from_millis(100);
 /// Limits of the server and the account.

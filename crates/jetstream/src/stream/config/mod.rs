@@ -23,9 +23,6 @@ use crate::environment::Environment;
 pub use texts::check_texts;
 pub use update::check_update;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Alone;
-
 /// Read access to the account's streams, for validation.
 pub trait Streams: Sync {
     /// The configuration of the stream called `name`.

@@ -7,7 +7,8 @@ use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::Seq;
 
-use crate::consumer::{Created, put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, put_ranges, take, take_bytes, take_ranges, take_text};
+use crate::consumer::Created;
 
 /// Version of the format.
 const VERSION: u8 = 1;
@@ -82,23 +83,6 @@ pub(crate) fn push_range(ranges: &mut Vec<(u64, u64)>, seq: u64) {
         Some((first, last)) if (*first..=*last).contains(&seq) => {}
         _ => ranges.push((seq, seq)),
     }
-}
-
-pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
-    put(out, ranges.len() as u64);
-    for (first, last) in ranges {
-        put(out, *first);
-        put(out, *last);
-    }
-}
-
-pub(crate) fn take_ranges(bytes: &mut &[u8]) -> Option<Vec<(u64, u64)>> {
-    let count = usize::try_from(take(bytes)?).ok()?;
-    // Each range needs 16 bytes, so larger counts are invalid.
-    if count > bytes.len() / 16 {
-        return None;
-    }
-    (0..count).map(|_| Some((take(bytes)?, take(bytes)?))).collect()
 }
 
 fn take_id(bytes: &mut &[u8]) -> Option<u32> {
@@ -208,7 +192,7 @@ impl Command {
         Some(match head[1] {
             1 => Self::Config(Box::new(json::from_slice(take_bytes(bytes)?).ok()?)),
             2 => Self::Purge {
-                filter: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+                filter: take_text(bytes)?,
                 up_to: take(bytes)?,
                 keep: take(bytes)?,
             },
@@ -221,7 +205,7 @@ impl Command {
             },
             5 => Self::ConsumerCreate(Box::new(Created {
                 id: take_id(bytes)?,
-                name: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+                name: take_text(bytes)?,
                 config: json::from_slice(take_bytes(bytes)?).ok()?,
                 created: GoTime(take(bytes)?.cast_signed()),
                 state: take_bytes(bytes)?.to_vec(),

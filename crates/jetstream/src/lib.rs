@@ -10,6 +10,7 @@
 pub mod allowance;
 pub mod batching;
 pub mod clock;
+pub mod codec;
 pub mod command;
 pub mod consumer;
 pub mod direct;

@@ -12,7 +12,7 @@ use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::GroupId;
 
-use crate::consumer::{put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, take, take_bytes, take_text};
 
 pub use registry::{Applied, Assigned, CLUSTER_GROUP, Entry, Load, Origin, Registry};
 
@@ -95,10 +95,6 @@ fn take_assignment(bytes: &mut &[u8]) -> Option<Assignment> {
         config: json::from_slice(take_bytes(bytes)?).ok()?,
         template: String::new(),
     })
-}
-
-fn take_text(bytes: &mut &[u8]) -> Option<String> {
-    String::from_utf8(take_bytes(bytes)?.to_vec()).ok()
 }
 
 fn put_template(out: &mut Vec<u8>, of: &TemplateOf) {

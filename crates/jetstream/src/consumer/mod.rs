@@ -31,6 +31,7 @@ use natterjack_store::MsgStore;
 use natterjack_subject::FilterTrie;
 
 use crate::clock::Now;
+pub(crate) use crate::codec::{put, put_bytes, take, take_bytes};
 use crate::effect::Effects;
 use crate::effect::Level;
 pub use ack::AckCounts;
@@ -45,7 +46,6 @@ pub(crate) use machine::filter_set;
 pub use machine::{Consumer, Names};
 use natterjack_jsapi::extensions::ConsumerSettings;
 use persistence::checkpoint::{decode_list, decode_tail, encode_list};
-pub(crate) use persistence::checkpoint::{put, put_bytes, take, take_bytes};
 pub(crate) use persistence::delta::{decode_reset, reset as reset_change};
 #[doc(hidden)]
 pub use persistence::import_export::archived;

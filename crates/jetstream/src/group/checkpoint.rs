@@ -21,7 +21,8 @@ use prost::Message as _;
 
 use super::StreamGroup;
 use crate::clock::Now;
-use crate::consumer::{AppliedConsumers, Names, put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, take, take_bytes, take_text};
+use crate::consumer::{AppliedConsumers, Names};
 use crate::source::Position;
 
 /// Reserved key among the source positions, which stores `LateTtls::last`. No source has this key, and earlier
@@ -103,9 +104,9 @@ impl StreamGroup {
             None => self.consumers.decode(bytes, self.stream.store.as_mut(), now)?,
         }
         for _ in 0..take(bytes)? {
-            let key = String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?;
+            let key = take_text(bytes)?;
             let seq = take(bytes)?;
-            let identity = String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?;
+            let identity = take_text(bytes)?;
             if key == LATE_TTLS {
                 self.stream.late_ttls.search(self.stream.store.as_ref(), Seq(seq));
                 self.stream.late_ttls.last = Seq(seq);

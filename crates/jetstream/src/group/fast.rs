@@ -6,7 +6,7 @@ use natterjack_store::Seq;
 
 use super::{AckDetail, StreamGroup};
 use crate::clock::Now;
-use crate::consumer::{put, take};
+use crate::codec::{put, take};
 use crate::effect::Effects;
 use crate::stream::fast::{FastBatch, FastReply, Op, Step};
 use crate::stream::{Incoming, Verdict, has_api_level, without_api_level};

@@ -23,8 +23,9 @@ use natterjack_store::seeded;
 use super::StreamGroup;
 use super::log::REPLICA_CHANGES_DELAY_NS;
 use crate::clock::Now;
-use crate::command::{Command, put_ranges, take_ranges};
-use crate::consumer::{ConsumerReport, Consumers, LEADERSHIP_CHANGE, put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, put_ranges, take, take_bytes, take_ranges};
+use crate::command::Command;
+use crate::consumer::{ConsumerReport, Consumers, LEADERSHIP_CHANGE};
 use crate::effect::Effects;
 
 /// Delay before an uncommitted report is resent, nanoseconds.

@@ -10,7 +10,7 @@ use super::Incoming;
 use super::header_block::number;
 use crate::batching::{self, BatchLimits};
 use crate::clock::Now;
-use crate::consumer::{put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, take, take_bytes};
 use crate::limits::{BATCH_ID_BYTES_MAX, FAST_FLOW, FAST_FLOW_MAX};
 
 /// End of the reply subject of fast batches.

@@ -5,6 +5,7 @@ use natterjack_jsapi::{GoTime, json};
 use natterjack_store::MsgStore;
 
 use crate::clock::Now;
+use crate::codec::{put, put_bytes, take, take_bytes, take_text};
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Consumers, Created, Owner, State};
 
@@ -89,7 +90,7 @@ pub(crate) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
 pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
     Some(Created {
         id: u32::try_from(take(bytes)?).ok()?,
-        name: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+        name: take_text(bytes)?,
         config: json::from_slice(take_bytes(bytes)?).ok()?,
         created: GoTime(take(bytes)?.cast_signed()),
         state: take_bytes(bytes)?.to_vec(),
@@ -142,28 +143,6 @@ impl Consumers {
         }
         Some(())
     }
-}
-
-pub(crate) fn put(out: &mut Vec<u8>, n: u64) {
-    out.extend_from_slice(&n.to_le_bytes());
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
-    let (head, rest) = bytes.split_first_chunk::<8>()?;
-    *bytes = rest;
-    Some(u64::from_le_bytes(*head))
-}
-
-pub(crate) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(take(bytes)?).ok()?;
-    let (head, rest) = bytes.split_at_checked(len)?;
-    *bytes = rest;
-    Some(head)
 }
 
 pub(crate) fn encode_list(list: &LastPerSubject, replay_end: u64, out: &mut Vec<u8>) {

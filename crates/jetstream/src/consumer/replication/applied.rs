@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 
+use crate::codec::{put, take};
 use crate::command::Command;
 use crate::consumer::admin::{clamp_replicas, set_pause};
 use crate::consumer::ids::NextId;
-use crate::consumer::persistence::checkpoint::{
-    CheckpointEntry, decode_list, decode_tail, put, take, take_created,
-};
+use crate::consumer::persistence::checkpoint::{CheckpointEntry, decode_list, decode_tail, take_created};
 use crate::consumer::persistence::delta::{self, Change};
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Created, GroupChange, Owner, State};

@@ -15,7 +15,7 @@ use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::extensions::worker;
 
 use crate::clock::Now;
-use crate::consumer::persistence::checkpoint::{put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, take, take_bytes, take_text};
 use crate::consumer::pull::{WaitingPull, send_status};
 use crate::consumer::{Consumers, LEADERSHIP_CHANGE};
 use crate::effect::Effects;
@@ -65,7 +65,7 @@ impl WaitingPulls {
             pulls.push(WaitingPull {
                 reply: reply.to_vec(),
                 worker: worker::id(reply),
-                id: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+                id: take_text(bytes)?,
                 remaining: take(bytes).filter(|left| *left > 0)?,
                 implicit_batch: take(bytes)?,
                 bytes: take(bytes)?,

@@ -6,7 +6,8 @@ use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::{LogId, LogIndex};
 
-use crate::consumer::persistence::checkpoint::{decode_tail, encode_tail, put, put_bytes, take, take_bytes};
+use crate::codec::{put, put_bytes, take, take_bytes};
+use crate::consumer::persistence::checkpoint::{decode_tail, encode_tail};
 use crate::consumer::persistence::delta::{self, Change};
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Owner, State};

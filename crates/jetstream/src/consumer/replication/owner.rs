@@ -17,7 +17,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_store::MsgStore;
 
 use crate::clock::Now;
-use crate::consumer::persistence::checkpoint::{put, take};
+use crate::codec::{put, take};
 use crate::consumer::persistence::delta::{self, Change};
 use crate::consumer::{Consumers, Created, OWN_GROUP, State};
 use crate::effect::{Effects, Silent};

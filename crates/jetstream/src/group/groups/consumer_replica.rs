@@ -8,9 +8,8 @@ use natterjack_store::{LogId, LogIndex, seeded};
 use super::super::log::REPLICA_CHANGES_DELAY_NS;
 use super::{GroupAction, GroupEvent, GroupKey};
 use crate::clock::Now;
-use crate::consumer::{
-    ConsumerGroup, GroupChange, GroupState, GroupStep, INITIAL_LOG_ID, Summary, put, take,
-};
+use crate::codec::{put, take};
+use crate::consumer::{ConsumerGroup, GroupChange, GroupState, GroupStep, INITIAL_LOG_ID, Summary};
 
 /// Tag of an entry with changes. It is followed by the stream index that they depend on, then the changes.
 const CHANGES: u8 = 1;

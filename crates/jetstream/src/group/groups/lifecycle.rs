@@ -8,9 +8,10 @@ use super::super::StreamGroup;
 use super::super::log::reset_of;
 use super::consumer_replica::{ConsumerReplica, PROVISIONAL_TIMEOUT_NS, Role};
 use crate::clock::Now;
+use crate::codec::take;
 use crate::command::Command;
 use crate::consumer::{
-    AppliedConsumers, ConsumerGroup, GroupChange, GroupStep, LEADERSHIP_CHANGE, own_group_size, take,
+    AppliedConsumers, ConsumerGroup, GroupChange, GroupStep, LEADERSHIP_CHANGE, own_group_size,
 };
 use crate::effect::Effects;
 

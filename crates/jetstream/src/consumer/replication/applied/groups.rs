@@ -6,7 +6,8 @@ use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 
 use super::super::own_group::{ConsumerGroup, GroupChange, GroupState, GroupStep, OWN_GROUP, Summary};
 use super::AppliedConsumers;
-use crate::consumer::persistence::checkpoint::{CheckpointEntry, put, take, take_created};
+use crate::codec::{put, take};
+use crate::consumer::persistence::checkpoint::{CheckpointEntry, take_created};
 use crate::consumer::{Created, Owner, State};
 
 /// The committed raft groups of a stream's consumers.

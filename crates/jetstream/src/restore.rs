@@ -1,5 +1,5 @@
 //! Admission for the content of a backup or of nats-server's files: its messages and consumers pass the checks of
-//! published and created ones. Sequences and times are bounded where they are stored, in `group/backup.rs`.
+//! published and created ones. Sequences and times are bounded where they are stored, in `group/backup/mod.rs`.
 
 use std::collections::BTreeSet;
 

@@ -32,15 +32,16 @@ mod readers;
 mod replica;
 mod rollback;
 mod settings;
+mod tier;
 mod unlogged;
 mod upstream;
 mod views;
 
 pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
-pub use backup::tier::TierSignal;
 pub use backup::{FillWait, pack_messages, try_pack_messages};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
+pub use tier::TierSignal;
 pub use views::ConsumerView;
 
 use std::collections::VecDeque;
@@ -49,7 +50,7 @@ use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{GoTime, versioning};
 use natterjack_store::{BatchBuilder, Committed, EntryBody, LogIndex, MsgStore, Seq};
 
-use self::backup::tier::Tiering;
+use self::tier::Tiering;
 use crate::batching::BatchLimits;
 use crate::clock::Now;
 use crate::command::Command;

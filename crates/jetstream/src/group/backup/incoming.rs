@@ -22,7 +22,7 @@ use crate::limits::HEADER_BYTES_MAX;
 use crate::restore::ADDED_HEADER_BYTES;
 
 /// Longest gap that is written as empty records. A longer one is a command, which waits for the entries before it.
-pub(super) const GAP_RECORDS_MAX: u64 = 1024;
+pub(in crate::group) const GAP_RECORDS_MAX: u64 = 1024;
 /// Maximum number of empty records for one request.
 const REQUEST_GAP_RECORDS_MAX: u64 = 128 * 1024;
 /// Maximum number of messages that one request removes, or rewinds its consumers by.
@@ -188,7 +188,7 @@ impl StreamGroup {
         Ok(())
     }
 
-    pub(super) fn append_hole(&mut self, seq: Seq, ts_ns: i64) {
+    pub(in crate::group) fn append_hole(&mut self, seq: Seq, ts_ns: i64) {
         self.close_full_batch();
         self.batch.push(&NewRecord {
             seq,
@@ -199,7 +199,7 @@ impl StreamGroup {
         self.stream.mark_assigned(seq, ts_ns);
     }
 
-    pub(super) fn close_full_batch(&mut self) {
+    pub(in crate::group) fn close_full_batch(&mut self) {
         if self.batch_is_full() {
             self.close_batch();
         }

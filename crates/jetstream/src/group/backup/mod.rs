@@ -1,7 +1,6 @@
 //! Writes a stream into a backup archive and reads it back.
 
 mod incoming;
-pub(super) mod tier;
 
 use std::ops::ControlFlow;
 
@@ -14,6 +13,7 @@ use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::routable::Routable;
 
 pub use self::incoming::FillWait;
+pub(super) use self::incoming::GAP_RECORDS_MAX;
 use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;

@@ -16,7 +16,7 @@ use natterjack_tier::{
 };
 use prost::Message as _;
 
-use super::incoming::GAP_RECORDS_MAX;
+use super::backup::GAP_RECORDS_MAX;
 use crate::clock::Now;
 use crate::command::{Command, TIER_ENTRY};
 use crate::group::{Outcome, StreamGroup, Ticket};
@@ -34,9 +34,9 @@ const DAMAGED_MAX: usize = 1 << 20;
 const SKIPPED_MAX: u64 = 1 << 32;
 
 #[derive(Debug, Default)]
-pub(in crate::group) struct Tiering {
+pub(super) struct Tiering {
     /// Entries to be proposed.
-    pub(in crate::group) queue: VecDeque<(Bytes, Ticket)>,
+    pub(super) queue: VecDeque<(Bytes, Ticket)>,
     applied: Applied,
     /// The value of `applied.entries` when the stream was last pinned.
     pinned_entries: u64,
@@ -94,7 +94,7 @@ impl StreamGroup {
     }
 
     /// Returns the last restored sequence, if this stream was restored and has yet to reach `copied`, a copy's position.
-    pub(in crate::group) fn restored_before(&self, copied: u64) -> Option<u64> {
+    pub(super) fn restored_before(&self, copied: u64) -> Option<u64> {
         let restored = self.manifest()?.restored_seq?;
         let last = self
             .stream
@@ -119,7 +119,7 @@ impl StreamGroup {
     }
 
     /// The damaged messages that the bucket may have.
-    pub(in crate::group) fn awaiting_repair(&self) -> Vec<Seq> {
+    pub(super) fn awaiting_repair(&self) -> Vec<Seq> {
         let state = self.stream.store.state();
         let is_usable = |manifest: &&Arc<Manifest>| state.lost_msgs > 0 && manifest.phase() != Phase::Retired;
         let Some(manifest) = self.manifest().filter(is_usable) else {
@@ -167,7 +167,7 @@ impl StreamGroup {
     }
 
     /// Applies `body` if it is an entry of the manifest, and otherwise counts it as a change to be saved.
-    pub(in crate::group) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
+    pub(super) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
         let applied = &mut self.tiering.applied;
         let bytes = match body {
             EntryBody::Command(bytes) => bytes.strip_prefix(&TIER_ENTRY),
@@ -200,7 +200,7 @@ impl StreamGroup {
     }
 
     /// Stops offloading at once if the manifest no longer allows it.
-    pub(in crate::group) fn follow_manifest(&mut self) {
+    pub(super) fn follow_manifest(&mut self) {
         let (manifest, store) = (self.stream.manifest.as_ref(), &mut self.stream.store);
         if manifest.is_none_or(|manifest| !manifest.offloads() || !manifest.fenced.is_empty()) {
             store.offload(Seq::ZERO);

@@ -6,6 +6,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::Seq;
+use prost::Message as _;
 
 use crate::codec::{put, put_bytes, put_ranges, take, take_bytes, take_ranges, take_text};
 use crate::consumer::Created;
@@ -74,6 +75,8 @@ pub enum Command {
         /// Ranges of sequences to remove, both ends included.
         remove: Vec<(u64, u64)>,
     },
+    /// Change the manifest, which records what the stream has in its tier.
+    Tier(Box<natterjack_tier::Entry>),
 }
 
 /// Adds `seq` to ascending ranges.
@@ -89,8 +92,6 @@ fn take_id(bytes: &mut &[u8]) -> Option<u32> {
     u32::try_from(take(bytes)?).ok()
 }
 
-/// The first bytes of an entry of the stream's tier. [`Command`] is closed, and has no variant for it.
-pub(crate) const TIER_ENTRY: [u8; 2] = [VERSION, 12];
 /// Opcode of a wrapper that makes the following command conditional on the stream's last sequence.
 const CONDITIONAL: u8 = 11;
 /// Size of that wrapper, bytes.
@@ -172,6 +173,10 @@ impl Command {
                 put(&mut out, *last);
                 put(&mut out, ts_ns.cast_unsigned());
             }
+            Self::Tier(entry) => {
+                out.push(12);
+                out.extend(entry.encode_to_vec());
+            }
         }
         Bytes::from(out)
     }
@@ -232,6 +237,10 @@ impl Command {
                 last: take(bytes)?,
                 ts_ns: take(bytes)?.cast_signed(),
             },
+            // A malformed entry has no change, and is void.
+            12 => Self::Tier(Box::new(
+                natterjack_tier::Entry::decode(*bytes).unwrap_or_default(),
+            )),
             _ => return None,
         })
     }
@@ -292,9 +301,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_tier_entry_is_its_protobuf_after_opcode_12() {
+        let command = Command::Tier(Box::new(natterjack_tier::Entry {
+            token: 7,
+            change: None,
+        }));
+        let bytes = [1, 12, 9, 7, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode(), bytes[..]);
+        assert_eq!(Command::decode(&bytes), Some(command));
+    }
+
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(op in 0u8..12, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_does_not_panic(op in 0u8..14, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let mut text = vec![VERSION, op];
             text.extend(bytes);
             let _decoded = Command::decode(&text);

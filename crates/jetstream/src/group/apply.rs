@@ -46,18 +46,22 @@ impl StreamGroup {
         if self.is_void(&entry.body) {
             return Outcome::Failed("the entry depends on an earlier one that was rejected".into());
         }
-        if let Some(outcome) = self.apply_tier_entry(&entry.body) {
-            return outcome;
-        }
         match &entry.body {
-            EntryBody::Messages(_) => {
+            EntryBody::Messages(batch) => {
+                self.tiering.count_unsaved(batch.body.len());
                 self.apply_messages(entry, now, fx);
                 Outcome::Done
             }
-            EntryBody::Command(bytes) => match Command::decode(bytes) {
-                Some(command) => self.apply_command(command, now, fx),
-                None => Outcome::Failed("unknown command".into()),
-            },
+            EntryBody::Command(bytes) => {
+                let command = Command::decode(bytes);
+                if !matches!(command, Some(Command::Tier(_))) {
+                    self.tiering.count_unsaved(0);
+                }
+                match command {
+                    Some(command) => self.apply_command(command, now, fx),
+                    None => Outcome::Failed("unknown command".into()),
+                }
+            }
         }
     }
 
@@ -212,7 +216,7 @@ impl StreamGroup {
     }
 
     pub(super) fn apply_command(&mut self, command: Command, now: Now, fx: &mut dyn Effects) -> Outcome {
-        if !self.apply_to_replica(&command, now, fx) {
+        if !matches!(command, Command::Tier(_)) && !self.apply_to_replica(&command, now, fx) {
             return Outcome::Done;
         }
         let deletes = matches!(command, Command::Purge { .. } | Command::Delete { .. });
@@ -261,6 +265,7 @@ impl StreamGroup {
                 self.consumers.apply_pause(id, until, now, fx);
                 Outcome::Consumer(id)
             }
+            Command::Tier(entry) => self.apply_tier_entry(*entry),
             Command::Skip { last, ts_ns } => {
                 self.stream.store.skip_to(Seq(last), ts_ns);
                 Outcome::Done

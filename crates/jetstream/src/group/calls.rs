@@ -321,6 +321,9 @@ impl StreamGroup {
 
     /// Queues a command. Its outcome is reported with `ticket`.
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
+        if matches!(command, Command::Tier(_)) {
+            return self.tiering.queue.push_back((command, ticket));
+        }
         // The command may refer to a reader, or reuse its name.
         self.log_readers();
         if let Command::Config(config) = &command {

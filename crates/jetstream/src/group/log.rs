@@ -113,12 +113,12 @@ impl StreamGroup {
         if self.in_flight.len() >= IN_FLIGHT_ENTRIES_MAX || self.refusal.is_some() || self.is_following() {
             return None;
         }
-        if let Some((entry, ticket)) = self.tiering.queue.pop_front() {
+        if let Some((command, ticket)) = self.tiering.queue.pop_front() {
             return Some(Proposal {
-                body: EntryBody::Command(entry),
+                body: EntryBody::Command(command.encode()),
                 relaxed: false,
                 waiters: Waiters {
-                    ticket: Some(ticket),
+                    ticket,
                     is_quick: true,
                     ..Waiters::default()
                 },

@@ -167,9 +167,8 @@ impl StreamGroup {
         let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];
         waiters.extend(self.in_flight.drain(..).map(|(_, _, waiters)| waiters));
         waiters.extend(self.closed.drain(..).map(|(_, waiters)| waiters));
-        let commands = self.commands.drain(..).filter_map(|(_, ticket)| ticket);
-        let mut tickets: Vec<Ticket> = commands.collect();
-        tickets.extend(self.tiering.queue.drain(..).map(|(_, ticket)| ticket));
+        let commands = self.commands.drain(..).chain(self.tiering.queue.drain(..));
+        let mut tickets: Vec<Ticket> = commands.filter_map(|(_, ticket)| ticket).collect();
         tickets.extend(waiters.iter().filter_map(|waiters| waiters.ticket));
         let deferred = waiters.into_iter().flat_map(|waiters| waiters.deferred);
         tickets.extend(deferred.chain(self.deferred.drain(..)).map(|(ticket, _)| ticket));

@@ -10,15 +10,14 @@ use natterjack_jsapi::extensions::OFF;
 use natterjack_jsapi::extensions::tier::{TIER, offload_obstacle};
 use natterjack_jsapi::stream::{Compression, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, headers, json};
-use natterjack_store::{EntryBody, Message, MsgStore, NewRecord, Seq, flags};
+use natterjack_store::{Message, MsgStore, NewRecord, Seq, flags};
 use natterjack_tier::{
     Applied, Change, Entry, Error, Manifest, Phase, Pinned, SavedConsumer, SourcePosition, StreamState,
 };
-use prost::Message as _;
 
 use super::backup::GAP_RECORDS_MAX;
 use crate::clock::Now;
-use crate::command::{Command, TIER_ENTRY};
+use crate::command::Command;
 use crate::group::{Outcome, StreamGroup, Ticket};
 use crate::limits::UNAPPLIED_BYTES_MAX;
 use crate::source::Position;
@@ -35,13 +34,21 @@ const SKIPPED_MAX: u64 = 1 << 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Tiering {
-    /// Entries to be proposed.
-    pub(super) queue: VecDeque<(Bytes, Ticket)>,
+    /// Changes of the manifest to be proposed. They go before messages, so that a busy stream cannot starve them.
+    pub(super) queue: VecDeque<(Command, Option<Ticket>)>,
     applied: Applied,
     /// The value of `applied.entries` when the stream was last pinned.
     pinned_entries: u64,
     /// Damaged messages that the bucket is known not to repair.
     unrepairable: BTreeSet<Seq>,
+}
+
+impl Tiering {
+    /// Counts an applied entry, with `message_bytes` of messages, as a change that the bucket lacks.
+    pub(super) const fn count_unsaved(&mut self, message_bytes: usize) {
+        self.applied.entries = self.applied.entries.saturating_add(1);
+        self.applied.bytes = self.applied.bytes.saturating_add(message_bytes as u64);
+    }
 }
 
 /// Changes whenever [`natterjack_tier::run`] may have new work, and rarely otherwise.
@@ -72,13 +79,6 @@ impl StreamGroup {
             leads: !self.is_following(),
             damaged: self.stream.store.state().lost_msgs,
         }
-    }
-
-    /// Queues an entry of the manifest. Its outcome is reported with `ticket`.
-    #[doc(hidden)]
-    pub fn propose_tier(&mut self, entry: &Entry, ticket: Ticket) {
-        let bytes = [&TIER_ENTRY[..], &entry.encode_to_vec()].concat();
-        self.tiering.queue.push_back((bytes.into(), ticket));
     }
 
     /// Makes the stream refuse publishes, because its tier is read-only.
@@ -166,21 +166,7 @@ impl StreamGroup {
         }
     }
 
-    /// Applies `body` if it is an entry of the manifest, and otherwise counts it as a change to be saved.
-    pub(super) fn apply_tier_entry(&mut self, body: &EntryBody) -> Option<Outcome> {
-        let applied = &mut self.tiering.applied;
-        let bytes = match body {
-            EntryBody::Command(bytes) => bytes.strip_prefix(&TIER_ENTRY),
-            EntryBody::Messages(batch) => {
-                applied.bytes = applied.bytes.saturating_add(batch.body.len() as u64);
-                None
-            }
-        };
-        let Some(bytes) = bytes else {
-            applied.entries = applied.entries.saturating_add(1);
-            return None;
-        };
-        let entry = Entry::decode(bytes).unwrap_or_default();
+    pub(super) fn apply_tier_entry(&mut self, entry: Entry) -> Outcome {
         let sources = match &entry.change {
             Some(Change::Restored(state)) => state.sources.clone(),
             _ => Vec::new(),
@@ -190,13 +176,13 @@ impl StreamGroup {
             && self.stream.store.state().msgs > 0
             && self.manifest().is_some_and(|manifest| manifest.fenced.is_empty());
         if is_late || !entry.apply(&mut self.stream.manifest) {
-            return Some(Outcome::Failed("the entry is void".into()));
+            return Outcome::Failed("the entry is void".into());
         }
         for SourcePosition { key, seq, identity } in sources {
             self.stream.origins.insert(key, Position { seq, identity });
         }
         self.follow_manifest();
-        Some(Outcome::Done)
+        Outcome::Done
     }
 
     /// Stops offloading at once if the manifest no longer allows it.

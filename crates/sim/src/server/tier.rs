@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, abortable};
 use natterjack_cluster::Node as _;
-use natterjack_jetstream::{Now, Outcome, StreamGroup, Ticket};
+use natterjack_jetstream::{Command, Now, Outcome, StreamGroup, Ticket};
 use natterjack_jsapi::extensions::tier::{StreamPolicy, TierStatus};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{ColdSource, Message, MsgStore, Seq};
@@ -315,7 +315,9 @@ impl Host for SimHost {
             let tiering = replica.tiering.as_mut()?;
             tiering.tickets += 1;
             tiering.commits.insert(tiering.tickets, sender);
-            replica.group.propose_tier(&entry, Ticket(tiering.tickets));
+            replica
+                .group
+                .propose(Command::Tier(Box::new(entry)), Some(Ticket(tiering.tickets)));
             Some(())
         };
         self.call(propose).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use natterjack_bucket::{ColdReader, Tier};
 use natterjack_config::TierUrl;
-use natterjack_jetstream::{Outcome, TierSignal};
+use natterjack_jetstream::{Command, Outcome, TierSignal};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus, offload_obstacle};
 use natterjack_jsapi::stream::StreamConfig;
@@ -51,7 +51,7 @@ impl TierRequest {
                 let ticket = task
                     .proposals
                     .ticket(|_, outcome| reply.send(outcome == Outcome::Done));
-                cx.group.propose_tier(&entry, ticket);
+                cx.group.propose(Command::Tier(entry), Some(ticket));
             }
         }
     }

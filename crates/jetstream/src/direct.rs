@@ -97,12 +97,6 @@ fn last_seq_of(store: &mut dyn MsgStore, subject: &str) -> Option<Seq> {
     }
 }
 
-/// The last message of `subject`, which may be a filter. Not for streams with offloaded messages.
-pub fn last_of(store: &mut dyn MsgStore, subject: &str) -> Option<Message> {
-    let seq = last_seq_of(store, subject)?;
-    store.try_load(seq).ok()?.ok()
-}
-
 /// Sequence at which a request starts.
 fn start(store: &dyn MsgStore, request: &MsgGet) -> Seq {
     request
@@ -110,12 +104,7 @@ fn start(store: &dyn MsgStore, request: &MsgGet) -> Seq {
         .map_or_else(|| Seq(request.seq.max(1)), |time| store.seq_at_time(time.0))
 }
 
-/// Finds the message for STREAM.MSG.GET. Not for streams with offloaded messages.
-pub fn find(store: &mut dyn MsgStore, request: &MsgGet) -> Option<Message> {
-    try_find(store, request).ok()?
-}
-
-/// Like [`find`], for any stream.
+/// Finds the message for STREAM.MSG.GET.
 ///
 /// # Errors
 /// The message exists, and is being fetched.
@@ -132,7 +121,7 @@ pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Mes
     filter_of(&request.next_by_subj).map_or(Ok(None), |filter| store.try_next(&filter, from))
 }
 
-/// Whether a request for which [`find`] returns nothing names a damaged message. A client must not mistake that for a
+/// Whether a request for which [`try_find`] returns nothing names a damaged message. A client must not mistake that for a
 /// missing one.
 #[doc(hidden)]
 pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
@@ -141,17 +130,6 @@ pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
         subject => store.last_for(subject),
     };
     seq.is_some_and(|seq| matches!(store.meta(seq), Err(LoadError::Lost)))
-}
-
-/// Looks up the messages of a request that passed [`check`]; `bytes_max` bounds a batch on the wire, whatever it asks for.
-///
-/// # Errors
-/// The status to answer.
-pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Result<Answer, Status> {
-    match Lookup::new(request, bytes_max).advance(store, request)? {
-        Step::Done(answer) => Ok(answer),
-        Step::Waits(_) => Err(TIER_UNAVAILABLE),
-    }
 }
 
 /// The result of [`Lookup::advance`].
@@ -178,7 +156,7 @@ pub struct Lookup {
 }
 
 impl Lookup {
-    /// Starts the lookup of a request, with the arguments of [`answer`].
+    /// Starts the lookup of a request that passed [`check`]. `bytes_max` bounds a batch on the wire, whatever it asks for.
     #[must_use]
     pub fn new(request: &MsgGet, bytes_max: u64) -> Self {
         Self {
@@ -294,10 +272,16 @@ impl Lookup {
         })
     }
 
-    /// Like [`end_of_batch`], after all steps. `rest` is the result of the last.
+    /// Builds the `204 EOB` status that ends a batch. `rest` is the result of the last step.
     #[must_use]
     pub fn end_of_batch(&self, rest: &Many, pending: u64) -> String {
-        end_after(self.last.0, rest, pending)
+        let last = self.last.0;
+        let up_to = rest
+            .up_to
+            .map_or_else(String::new, |s| format!("Nats-UpTo-Sequence: {}\r\n", s.0));
+        format!(
+            "NATS/1.0 204 EOB\r\nNats-Num-Pending: {pending}\r\nNats-Last-Sequence: {last}\r\n{up_to}\r\n"
+        )
     }
 }
 
@@ -384,17 +368,4 @@ pub fn headers(stream: &str, message: &Message, batch: Option<(u64, u64)>) -> Ve
     }
     block.extend_from_slice(b"\r\n");
     block
-}
-
-/// Builds the `204 EOB` status that ends a batch.
-#[must_use]
-pub fn end_of_batch(many: &Many, pending: u64) -> String {
-    end_after(many.messages.last().map_or(0, |m| m.seq().0), many, pending)
-}
-
-fn end_after(last: u64, many: &Many, pending: u64) -> String {
-    let up_to = many
-        .up_to
-        .map_or_else(String::new, |s| format!("Nats-UpTo-Sequence: {}\r\n", s.0));
-    format!("NATS/1.0 204 EOB\r\nNats-Num-Pending: {pending}\r\nNats-Last-Sequence: {last}\r\n{up_to}\r\n")
 }

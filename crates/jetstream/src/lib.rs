@@ -38,6 +38,6 @@ pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
     Admitted, ConsumerView, FillWait, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer,
-    Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, pack_messages, try_pack_messages,
+    Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, try_pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};

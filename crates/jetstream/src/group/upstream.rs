@@ -229,24 +229,17 @@ impl StreamGroup {
         }
     }
 
-    /// Like [`Self::read_page`]. Returns `None` if the copy must use a consumer instead: only that waits for the repair of
-    /// damaged messages, and reaches the leader of a restored stream that the copy is ahead of.
-    #[doc(hidden)]
-    pub fn try_read_page(&mut self, request: &PageRequest) -> Option<Page> {
+    /// Reads a page of messages for a stream that copies this one. It ends before a message that is being fetched, so
+    /// it may be empty although messages are pending.
+    ///
+    /// Returns `None` if the copy must use a consumer instead: only that waits for the repair of damaged messages, and
+    /// reaches the leader of a restored stream that the copy is ahead of.
+    pub fn read_page(&mut self, request: &PageRequest) -> Option<Page> {
         let is_ahead =
             matches!(request.start, Start::Seq(seq) if self.restored_before(seq.saturating_sub(1)).is_some());
         if is_ahead || check_complete(self.stream.config()).is_err() {
             return None;
         }
-        // The store finds damage by reading.
-        let page = self.read_page(request);
-        let is_repairable = self.stream.config.num_replicas > 1 || self.manifest().is_some();
-        (self.stream.store.state().lost_msgs == 0 || !is_repairable).then_some(page)
-    }
-
-    /// Reads a page of messages for a stream that copies this one. It ends before a message that is being fetched, so
-    /// it may be empty although messages are pending.
-    pub fn read_page(&mut self, request: &PageRequest) -> Page {
         let identity = self.identity_for(&request.identity);
         let mut from = match request.start {
             _ if !request.identity.is_empty() && request.identity != identity => Seq(u64::MAX),
@@ -285,6 +278,8 @@ impl StreamGroup {
         if (is_full || scanned.is_err()) && from <= last {
             page.pending = self.stream.store.num_pending(&request.filters, from, false).count;
         }
-        page
+        // Checked last, since the store finds damage by reading.
+        let is_repairable = self.stream.config.num_replicas > 1 || self.manifest().is_some();
+        (self.stream.store.state().lost_msgs == 0 || !is_repairable).then_some(page)
     }
 }

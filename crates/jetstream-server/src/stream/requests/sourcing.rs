@@ -56,7 +56,7 @@ impl SourcingRequest {
                 request,
                 is_slow,
                 reply,
-            } => reply.send(run_blocking(is_slow, || cx.group.try_read_page(&request))),
+            } => reply.send(run_blocking(is_slow, || cx.group.read_page(&request))),
             Self::StorePage {
                 key,
                 page,

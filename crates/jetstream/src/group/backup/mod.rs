@@ -35,12 +35,7 @@ fn invalid_archive() -> ApiError {
 }
 
 /// Packs the next messages of `snapshot` from `from` on, without damaged ones. Returns where to continue, if there is
-/// more. An offloaded message is returned until it has been fetched.
-pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, from: Seq) -> Option<Seq> {
-    try_pack_messages(snapshot, packer, from).unwrap_or_else(|cold| Some(cold.seq))
-}
-
-/// Like [`pack_messages`], for a caller that can wait.
+/// more.
 ///
 /// # Errors
 /// The message at which to continue is being fetched. The earlier ones are packed.

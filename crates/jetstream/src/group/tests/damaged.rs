@@ -8,6 +8,7 @@ use natterjack_store::disk::Disk as _;
 
 use super::{SECOND, World};
 use crate::direct;
+use crate::direct::Lookup;
 use crate::stream::Incoming;
 
 /// Flips a bit of the stored payload `second`.
@@ -121,15 +122,13 @@ fn without_other_replicas_nothing_waits() {
 fn a_get_distinguishes_damaged_from_missing_messages() {
     let (mut world, _) = damaged(1, 1);
     let mut status = |seq| {
-        direct::answer(
-            world.group.store(),
-            &MsgGet {
-                seq,
-                ..MsgGet::default()
-            },
-            0,
-        )
-        .err()
+        let request = MsgGet {
+            seq,
+            ..MsgGet::default()
+        };
+        Lookup::new(&request, 0)
+            .advance(world.group.store(), &request)
+            .err()
     };
     assert_eq!(
         [status(1), status(2), status(9)],
@@ -160,7 +159,9 @@ fn a_damaged_last_message_is_not_taken_for_an_empty_subject() {
         ..MsgGet::default()
     };
     assert_eq!(
-        direct::answer(world.group.store(), &request, 0).err(),
+        Lookup::new(&request, 0)
+            .advance(world.group.store(), &request)
+            .err(),
         Some("500 Message Is Damaged")
     );
     world.publish("s.source", "third");

@@ -43,7 +43,7 @@ pub(super) fn copy_all(world: &mut World, origin: &mut World) {
         let Next::Read(request) = world.group.next_upstream_step(&key, world.now) else {
             panic!("expected a read request");
         };
-        let page = origin.group.read_page(&request);
+        let page = origin.group.read_page(&request).unwrap();
         let done = page.messages.is_empty() && request.identity == page.identity;
         world.group.take_page(&key, world.now, &page);
         world.settle();
@@ -332,7 +332,7 @@ fn identity_of_earlier_versions_still_matches() {
         panic!("expected a read request");
     };
     request.identity.clone_from(&former);
-    let page = origin.group.read_page(&request);
+    let page = origin.group.read_page(&request).unwrap();
     assert_eq!((page.identity, page.messages.len()), (former, 4));
 }
 
@@ -366,7 +366,7 @@ fn oversized_messages_block_a_source_until_they_fit() {
         let Next::Read(request) = world.group.next_upstream_step(&key, world.now) else {
             panic!("expected a read request");
         };
-        let page = origin.group.read_page(&request);
+        let page = origin.group.read_page(&request).unwrap();
         world.group.take_page(&key, world.now, &page);
         world.settle();
         assert_eq!(payloads(&mut world), expected(&[(1, "1")]));

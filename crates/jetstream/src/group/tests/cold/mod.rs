@@ -218,8 +218,8 @@ fn gets_have_the_same_answers_when_they_wait() {
         }
     });
     set(Tier::Lacks(vec![3]));
-    let answer = direct::answer(world.group.store(), &requests[0], 1 << 20);
-    assert_eq!(answer.err(), Some(direct::TIER_UNAVAILABLE));
+    let step = Lookup::new(&requests[0], 1 << 20).advance(world.group.store(), &requests[0]);
+    assert!(matches!(step, Ok(Step::Waits(_))));
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn a_mirror_stops_before_a_cold_message_and_reports_its_lag() {
         let Next::Read(request) = mirror.group.next_upstream_step(&key, mirror.now) else {
             panic!("expected a read request");
         };
-        let page = origin.group.read_page(&request);
+        let page = origin.group.read_page(&request).unwrap();
         mirror.group.take_page(&key, mirror.now, &page);
         mirror.settle();
         let state = mirror.group.store().state();

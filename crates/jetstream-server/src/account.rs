@@ -502,7 +502,7 @@ impl JsAccount {
             self.remove_stream(stream, Deletion::Unlogged).await;
             return Ok(());
         }
-        let delete = catalog.change_then(change.into(), self.remove_stream(stream, Deletion::Logged));
+        let delete = catalog.change_then(change, self.remove_stream(stream, Deletion::Logged));
         tier::deletion::with_intent(&self.jetstream, stream, Box::pin(delete)).await
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use natterjack_cluster::driver::{RaftDriver, ReplicaDriver, is_stream};
 use natterjack_cluster::reconcile::{Loaded, Opening, Source};
-use natterjack_jetstream::meta::{Assignment, LocalEntry};
+use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_net::spawn::{run_blocking, spawn_critical};
 use natterjack_peers::Member;
 use natterjack_raft::member::{NeedsSnapshot, ServerId, Status};
@@ -246,7 +246,7 @@ impl JetStream {
             .unwrap_or_else(|| Source::New(self.allocate_group_id()));
         assignment.group = source.id();
         if stored.is_none() {
-            self.update_catalog(LocalEntry::Host(group, source.id())).await?;
+            self.update_catalog(Change::Host(group, source.id())).await?;
         }
         let (mut options, is_new) = (
             stream_options(assignment.config.storage),
@@ -258,7 +258,7 @@ impl JetStream {
         let opened = run_blocking(!is_new, || opening.open_files(&self.store, source, &options));
         if opened.is_err() && is_new {
             // The next attempt must not take the replica for one that has lost its files.
-            self.update_catalog(LocalEntry::Unhost(group)).await?;
+            self.update_catalog(Change::Unhost(group)).await?;
         }
         let (log, messages) = opened?;
         if let Some((Some(_), stored)) = strays::read_label(messages.label())

@@ -49,7 +49,7 @@ pub struct TemplateOf {
     pub template: Template,
 }
 
-/// A change of the catalog's streams or templates.
+/// An entry in the log of the local catalog.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     /// Create a stream.
@@ -60,24 +60,10 @@ pub enum Change {
     CreateTemplate(Box<TemplateOf>),
     /// Delete the template of this account and name; its streams are deleted one by one.
     DeleteTemplate(String, String),
-}
-
-/// An entry in the log of the local catalog.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub enum LocalEntry {
-    /// A change of streams or templates.
-    Change(Change),
     /// This server has a replica of a cluster group, under this local id.
     Host(u64, GroupId),
     /// This server no longer has a replica of the group.
     Unhost(u64),
-}
-
-impl From<Change> for LocalEntry {
-    fn from(change: Change) -> Self {
-        Self::Change(change)
-    }
 }
 
 fn put_assignment(out: &mut Vec<u8>, assignment: &Assignment) {
@@ -140,6 +126,15 @@ impl Change {
                 put_bytes(&mut out, account.as_bytes());
                 put_bytes(&mut out, name.as_bytes());
             }
+            Self::Host(group, local) => {
+                out.push(6);
+                put(&mut out, *group);
+                put(&mut out, u64::from(local.0));
+            }
+            Self::Unhost(group) => {
+                out.push(7);
+                put(&mut out, *group);
+            }
         }
         Bytes::from(out)
     }
@@ -158,39 +153,9 @@ impl Change {
                 assignment.template = take_text(&mut rest)?;
                 Some(Self::Create(Box::new(assignment)))
             }
-            _ => None,
-        }
-    }
-}
-
-impl LocalEntry {
-    /// Encodes the entry.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
-        match self {
-            Self::Change(change) => return change.encode(),
-            Self::Host(group, local) => {
-                out.push(6);
-                put(&mut out, *group);
-                put(&mut out, u64::from(local.0));
-            }
-            Self::Unhost(group) => {
-                out.push(7);
-                put(&mut out, *group);
-            }
-        }
-        Bytes::from(out)
-    }
-
-    /// Decodes an entry; `None` if it is malformed or unknown.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (head, mut rest) = bytes.split_first_chunk::<2>()?;
-        match head {
             [VERSION, 6] => Some(Self::Host(take(&mut rest)?, take_group(&mut rest)?)),
             [VERSION, 7] => Some(Self::Unhost(take(&mut rest)?)),
-            _ => Change::decode(bytes).map(Self::Change),
+            _ => None,
         }
     }
 }
@@ -283,18 +248,11 @@ impl Meta {
             Change::DeleteTemplate(account, name) => {
                 self.templates.remove(&(account, name));
             }
-        }
-    }
-
-    /// Applies a committed entry.
-    pub fn apply_entry(&mut self, entry: LocalEntry) {
-        match entry {
-            LocalEntry::Change(change) => self.apply(change),
-            LocalEntry::Host(group, local) => {
+            Change::Host(group, local) => {
                 self.next = self.next.max(local.0.saturating_add(1));
                 self.replicas.insert(group, local);
             }
-            LocalEntry::Unhost(group) => {
+            Change::Unhost(group) => {
                 self.replicas.remove(&group);
             }
         }
@@ -419,15 +377,15 @@ mod tests {
     fn replicas_have_local_ids() {
         let mut meta = Meta::default();
         let before = meta.encode();
-        let host = LocalEntry::Host(u64::MAX, GroupId(7));
-        assert_eq!(LocalEntry::decode(&host.encode()), Some(host.clone()));
-        meta.apply_entry(host);
+        let host = Change::Host(u64::MAX, GroupId(7));
+        assert_eq!(Change::decode(&host.encode()), Some(host.clone()));
+        meta.apply(host);
         assert_eq!(
             (meta.replica(u64::MAX), meta.next_group()),
             (Some(GroupId(7)), GroupId(8))
         );
         assert_eq!(Meta::decode(&meta.encode()), Some(meta.clone()));
-        meta.apply_entry(LocalEntry::decode(&LocalEntry::Unhost(u64::MAX).encode()).unwrap());
+        meta.apply(Change::decode(&Change::Unhost(u64::MAX).encode()).unwrap());
         assert_eq!(meta.replicas().count(), 0);
         assert_eq!(meta.encode()[0], before[0], "earlier versions read it again");
     }
@@ -450,7 +408,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _decoded = (LocalEntry::decode(&bytes), Meta::decode(&bytes));
+            let _decoded = (Change::decode(&bytes), Meta::decode(&bytes));
         }
     }
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use natterjack_broker::account::Account;
 use natterjack_broker::router::sub::Sub;
 use natterjack_jetstream::BatchLimits;
-use natterjack_jetstream::meta::{Assigned, Assignment, LocalEntry};
+use natterjack_jetstream::meta::{Assigned, Assignment, Change};
 use natterjack_jetstream::usage::Usage;
 use natterjack_store::{GroupId, Health, Store};
 use parking_lot::Mutex;
@@ -121,8 +121,8 @@ impl JetStream {
     }
 
     /// Durably applies a change to the catalog.
-    pub(crate) async fn update_catalog(&self, change: impl Into<LocalEntry>) -> Result<(), StorageError> {
-        self.catalog.change(change.into()).await
+    pub(crate) async fn update_catalog(&self, change: Change) -> Result<(), StorageError> {
+        self.catalog.change(change).await
     }
 
     pub fn account(&self, name: &str) -> Option<Arc<JsAccount>> {

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use natterjack_cluster::driver::{consumer_group_number, stream_of};
-use natterjack_jetstream::meta::LocalEntry;
+use natterjack_jetstream::meta::Change;
 use natterjack_net::spawn::run_blocking;
 use natterjack_raft::member::JournalLog;
 
@@ -24,7 +24,7 @@ impl JetStream {
         let existing = self.catalog.read(|catalog| catalog.replica(group_id));
         let local_id = existing.unwrap_or_else(|| self.allocate_group_id());
         if existing.is_none() {
-            let recorded = self.update_catalog(LocalEntry::Host(group_id, local_id)).await;
+            let recorded = self.update_catalog(Change::Host(group_id, local_id)).await;
             recorded.map_err(io::Error::other)?;
         }
         let log = run_blocking(true, || self.store.member_group(local_id))?;
@@ -46,7 +46,7 @@ impl JetStream {
             return;
         };
         self.store.remove_group(local_id);
-        if let Err(error) = self.update_catalog(LocalEntry::Unhost(group_id)).await {
+        if let Err(error) = self.update_catalog(Change::Unhost(group_id)).await {
             tracing::warn!(
                 "The log of a closed consumer group could not be removed from the catalog: {error}"
             );

@@ -5,7 +5,7 @@ use std::future::ready;
 use natterjack_cluster::Disposal;
 use natterjack_cluster::runtime::{ServerRuntime, await_saved};
 use natterjack_jetstream::consumer::Names;
-use natterjack_jetstream::meta::LocalEntry;
+use natterjack_jetstream::meta::Change;
 use natterjack_jetstream::{Silent, StreamGroup};
 use natterjack_jsapi::GoTime;
 use natterjack_net::spawn::run_blocking;
@@ -134,10 +134,10 @@ impl JetStream {
                 let stray = self.store.stray(local)?;
                 self.quarantine(&stray, "the cluster has continued without this copy")
             })?;
-            return Ok(self.update_catalog(LocalEntry::Unhost(group_id)).await?);
+            return Ok(self.update_catalog(Change::Unhost(group_id)).await?);
         }
         let recorded = match self.disown(local).await {
-            Ok(()) => self.update_catalog(LocalEntry::Unhost(group_id)).await,
+            Ok(()) => self.update_catalog(Change::Unhost(group_id)).await,
             failed => failed,
         };
         // Delete the data even if recording failed, since the cause may be a full disk.

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use natterjack_jetstream::meta::{Change, LocalEntry, META_GROUP, Meta};
+use natterjack_jetstream::meta::{Change, META_GROUP, Meta};
 use natterjack_raft::Solo;
 use natterjack_store::{AppendError, EntryBody, LogIndex, Store};
 use parking_lot::Mutex;
@@ -83,12 +83,12 @@ impl CatalogLog {
         for entry in log.replay() {
             unsaved_changes += 1;
             if let EntryBody::Command(bytes) = &entry.body
-                && let Some(entry) = LocalEntry::decode(bytes)
+                && let Some(entry) = Change::decode(bytes)
             {
-                if let LocalEntry::Change(Change::Delete(group)) = &entry {
+                if let Change::Delete(group) = &entry {
                     deleted.insert(*group);
                 }
-                catalog.apply_entry(entry);
+                catalog.apply(entry);
             }
         }
         // An imported stream continues as a replica, and an adopted one is created again.
@@ -125,8 +125,7 @@ impl CatalogLog {
     }
 
     /// Logs and applies a change, and blocks the thread until it is durable. For use at start-up.
-    pub(crate) fn change_blocking(&self, change: impl Into<LocalEntry>) -> Result<(), StorageError> {
-        let change = change.into();
+    pub(crate) fn change_blocking(&self, change: Change) -> Result<(), StorageError> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |result: Result<(), AppendError>| drop(sender.send(result)));
         let proposed = self.log.propose(EntryBody::Command(change.encode()), false, done);
@@ -135,19 +134,19 @@ impl CatalogLog {
         let mut state = self.state.lock();
         state.complete(index);
         outcome??;
-        state.catalog.apply_entry(change);
+        state.catalog.apply(change);
         Ok(())
     }
 
     /// Logs a change, and applies it once it is durable.
-    pub(crate) async fn change(&self, change: LocalEntry) -> Result<(), StorageError> {
+    pub(crate) async fn change(&self, change: Change) -> Result<(), StorageError> {
         self.change_then(change, std::future::ready(())).await
     }
 
     /// Like [`Self::change`], and then runs `follow_up`. The change stays in the log until that has ended.
     pub(crate) async fn change_then(
         &self,
-        change: LocalEntry,
+        change: Change,
         follow_up: impl Future<Output = ()>,
     ) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
@@ -163,7 +162,7 @@ impl CatalogLog {
         };
         let outcome = receiver.await;
         if matches!(outcome, Ok(Ok(()))) {
-            self.state.lock().catalog.apply_entry(change);
+            self.state.lock().catalog.apply(change);
             follow_up.await;
         }
         let mut state = self.state.lock();
@@ -229,7 +228,7 @@ mod tests {
         let disk = SimDisk::default();
         let (store, log) = open(&disk);
         for group in [2, 3] {
-            log.change(create(group).into()).await.unwrap();
+            log.change(create(group)).await.unwrap();
         }
         {
             let mut state = log.state.lock();
@@ -254,7 +253,7 @@ mod tests {
         let _stream = store
             .create_stream(GroupId(2), &StreamOptions::default())
             .unwrap();
-        log.change(create(2).into()).await.unwrap();
+        log.change(create(2)).await.unwrap();
         let crash_after_a_checkpoint = async {
             log.save();
             store.flush();
@@ -262,7 +261,7 @@ mod tests {
             assert_eq!(crashed.streams().unwrap(), []);
             crashed.shutdown();
         };
-        let deletion = Change::Delete(GroupId(2)).into();
+        let deletion = Change::Delete(GroupId(2));
         log.change_then(deletion, crash_after_a_checkpoint).await.unwrap();
         store.shutdown();
     }

@@ -266,7 +266,7 @@ impl NameSource for StoredNames {
 #[cfg(test)]
 mod tests {
     use natterjack_cluster::driver::consumer_group_number;
-    use natterjack_jetstream::meta::LocalEntry;
+    use natterjack_jetstream::meta::Change;
 
     use super::*;
 
@@ -279,10 +279,10 @@ mod tests {
         let mut names = StoredNames::default();
         names.labels.insert("0000001a".into(), name("NEW"));
         names.labels.insert("0000001a.unnamed".into(), name("OLD"));
-        names.catalog.apply_entry(LocalEntry::Host(7, GroupId(26)));
+        names.catalog.apply(Change::Host(7, GroupId(26)));
         names
             .catalog
-            .apply_entry(LocalEntry::Host(consumer_group_number(7, 1), GroupId(27)));
+            .apply(Change::Host(consumer_group_number(7, 1), GroupId(27)));
         // The root looks like both ways to refer to a log.
         let root = "/streams/00000001/my group 1/js";
         for (report, expected) in [

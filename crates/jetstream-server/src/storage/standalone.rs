@@ -1,7 +1,7 @@
 //! Standalone streams from before this server joined a cluster. They are pending imports until the meta group has
 //! assigned them.
 
-use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP};
+use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, META_GROUP};
 use natterjack_jsapi::stream::Storage;
 use natterjack_net::spawn::run_blocking;
 use natterjack_raft::member::AppliedState;
@@ -29,7 +29,7 @@ impl JetStream {
         for stray in self.store.strays(&known)? {
             if let Some(group) = self.uncataloged_replica_group(&stray) {
                 // The catalog has lost this replica. List it again, and it catches up from its peers.
-                self.catalog.change_blocking(LocalEntry::Host(group, stray.id))?;
+                self.catalog.change_blocking(Change::Host(group, stray.id))?;
                 continue;
             }
             if was_replicated(&stray) {

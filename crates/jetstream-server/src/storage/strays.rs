@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::StreamGroup;
-use natterjack_jetstream::meta::{Assignment, Change, LocalEntry};
+use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_net::format::format_count;
 use natterjack_net::spawn::spawn_critical;
@@ -50,15 +50,15 @@ pub(crate) fn label(assignment: &Assignment) -> bytes::Bytes {
 /// Encodes the label of a replica's folder. It includes the raft group id, so that the folder is not mistaken for a
 /// standalone stream.
 pub(crate) fn replica_label(group: u64, assignment: &Assignment) -> bytes::Bytes {
-    let host = LocalEntry::Host(group, assignment.group).encode();
+    let host = Change::Host(group, assignment.group).encode();
     [host, label(assignment)].concat().into()
 }
 
 /// Parses a label. Returns the raft group id if it is a replica's, and the stream.
 pub(crate) fn read_label(label: &[u8]) -> Option<(Option<u64>, Assignment)> {
-    match LocalEntry::decode(label)? {
-        LocalEntry::Change(Change::Create(assignment)) => Some((None, *assignment)),
-        host @ LocalEntry::Host(group, _) => {
+    match Change::decode(label)? {
+        Change::Create(assignment) => Some((None, *assignment)),
+        host @ Change::Host(group, _) => {
             let rest = label.get(host.encode().len()..)?;
             let (_, assignment) = read_label(rest)?;
             Some((Some(group), assignment))

@@ -132,7 +132,7 @@ pub fn pin(group: &mut StreamGroup, applied_state: &AppliedState, have: Seq) -> 
 pub fn read(snapshot: &Snapshot, from: Seq) -> Chunk {
     let (mut chunk, mut batch, mut bytes) = (Chunk::default(), BatchBuilder::default(), 0);
     let (mut next_seq, mut stubs) = (Seq(0), None::<(Seq, Packer)>);
-    snapshot.scan(from, &mut |seq, message| {
+    snapshot.scan_stored(from, &mut |seq, message| {
         if bytes >= CHUNK_BYTES {
             chunk.next = seq.0;
             return ControlFlow::Break(());

@@ -195,10 +195,11 @@ fn scans() -> (f64, [Vec<f64>; 2]) {
     for _ in 0..SCANS {
         times[1].push(scan(&mut || {
             let mut count = 0;
-            log.scan(&FilterSet::all(), Seq(1), &mut |passing| {
+            log.try_scan(&FilterSet::all(), Seq(1), &mut |passing| {
                 count += passing.record().payload().len() as u64;
                 ControlFlow::Continue(())
-            });
+            })
+            .unwrap();
             count
         }));
         // The least a reader can do: each record's checksum.

@@ -123,7 +123,7 @@ fn read(c: &mut Criterion) {
         c.bench_function(&format!("next/{name}"), |b| {
             b.iter(|| {
                 from = (from + 7919) % MESSAGES;
-                black_box(world.log.next(&filter, Seq(from + 1)));
+                black_box(world.log.try_next(&filter, Seq(from + 1)).unwrap());
             });
         });
         c.bench_function(&format!("num_pending/{name}"), |b| {

@@ -1,6 +1,6 @@
 //! Reads of messages whose headers and payload may be elsewhere, such as in a bucket.
 //!
-//! The store keeps a *stub* of such a message: a record with its sequence, time, subject and size. These facts are always
+//! The store keeps a *stub* of such a message: a record with its sequence, time, subject and size. This metadata is always
 //! available, as a [`Meta`]. Reading the body asks the [`ColdSource`], and may return [`Cold`].
 
 use std::fmt::Debug;
@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use crate::damage::Damage;
 use crate::ids::Seq;
 use crate::record::{Message, RecordView};
+use crate::traits::LoadError;
 
 /// The message exists, but its body is not available yet. The stream's owner is woken when it is worth reading again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,15 @@ pub(crate) fn fetch(
     Ok(message)
 }
 
+/// Passes on a message that is stored in full, and refuses a stub.
+pub(crate) fn local(message: Message) -> Result<Message, LoadError> {
+    if message.is_stub() {
+        Err(LoadError::Offloaded)
+    } else {
+        Ok(message)
+    }
+}
+
 /// What is known about a message without its body.
 #[derive(Debug, Clone)]
 pub struct Meta(pub(crate) Message);
@@ -68,6 +78,12 @@ impl Meta {
     #[must_use]
     pub fn accounted(&self, storage: crate::Storage) -> u64 {
         self.0.view().accounted(storage)
+    }
+
+    /// The record as it is stored, for a copy to another replica. For an offloaded message that is its stub.
+    #[must_use]
+    pub fn into_stored(self) -> Message {
+        self.0
     }
 }
 

@@ -78,6 +78,9 @@ pub enum LoadError {
     /// The message is damaged.
     #[error("message is damaged")]
     Lost,
+    /// The message is offloaded. Only [`MsgStore::load`] and [`Snapshot::load`] return this.
+    #[error("message is offloaded")]
+    Offloaded,
 }
 
 /// Receives every removed message.
@@ -150,6 +153,8 @@ pub struct Upkeep {
 }
 
 /// A stream's messages.
+///
+/// No method has a default, so that a wrapper cannot forget to pass one on.
 pub trait MsgStore: Send + Debug {
     /// Applies committed messages. Reports messages that limits evict to `removed`.
     fn append(&mut self, entry: &Committed, removed: &mut dyn Removed);
@@ -166,106 +171,66 @@ pub trait MsgStore: Send + Debug {
     /// Sets whether new segments are compressed; existing ones are not changed. No effect in memory.
     fn set_compression(&mut self, on: bool);
     /// Sets whether new messages are unlikely to be read, as on a follower. They may then bypass the page cache.
-    fn set_unread(&mut self, _is_unread: bool) {}
+    fn set_unread(&mut self, is_unread: bool);
 
     /// Current messages and bytes.
     fn state(&self) -> State;
-    /// Reads a message.
+    /// Reads a message of a stream that offloads none. Other streams need [`MsgStore::try_load`].
     ///
     /// # Errors
     /// [`LoadError`].
     fn load(&self, seq: Seq) -> Result<Message, LoadError>;
-    /// First message from `from` on that matches `filter`.
-    fn next(&self, filter: &FilterSet, from: Seq) -> Option<Message>;
-    /// Calls `each` with the messages from `from` on that match `filter`, in order, until it breaks. Much cheaper than
-    /// repeated calls of [`MsgStore::next`].
-    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>);
-    /// The facts about a message, which never wait for a [`ColdSource`].
-    ///
-    /// # Errors
-    /// [`LoadError`].
-    #[doc(hidden)]
-    fn meta(&self, seq: Seq) -> Result<Meta, LoadError> {
-        self.load(seq).map(Meta)
-    }
-    /// The facts about the first message from `from` on that matches `filter`.
-    #[doc(hidden)]
-    fn next_meta(&self, filter: &FilterSet, from: Seq) -> Option<Meta> {
-        self.next(filter, from).map(Meta)
-    }
-    /// Like [`MsgStore::scan`], with the facts about each message.
-    #[doc(hidden)]
-    fn scan_meta(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>) {
-        self.scan(filter, from, &mut |message| each(MetaRef(message.record())));
-    }
-    /// Like [`MsgStore::load`], for a stream whose messages may be offloaded.
+    /// Reads a message, from the [`ColdSource`] if it is offloaded.
     ///
     /// # Errors
     /// The message exists, and is being fetched.
-    #[doc(hidden)]
-    fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold> {
-        Ok(self.load(seq))
-    }
-    /// Like [`MsgStore::next`], for a stream whose messages may be offloaded.
+    fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold>;
+    /// Reads the first message from `from` on that matches `filter`.
     ///
     /// # Errors
-    /// The next match exists, and is being fetched.
-    #[doc(hidden)]
-    fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
-        Ok(self.next(filter, from))
-    }
-    /// Like [`MsgStore::scan`], for a stream whose messages may be offloaded.
+    /// That message exists, and is being fetched.
+    fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold>;
+    /// Calls `each` with the messages from `from` on that match `filter`, in order, until it breaks. Much cheaper than
+    /// repeated calls of [`MsgStore::try_next`].
     ///
     /// # Errors
     /// The scan has stopped at a match that is being fetched. `each` has had all earlier ones.
-    #[doc(hidden)]
     fn try_scan(
         &self,
         filter: &FilterSet,
         from: Seq,
         each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
-    ) -> Result<(), Cold> {
-        self.scan(filter, from, each);
-        Ok(())
-    }
+    ) -> Result<(), Cold>;
+    /// Reads the metadata of a message, which is local even if the message is offloaded.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    fn meta(&self, seq: Seq) -> Result<Meta, LoadError>;
+    /// Like [`MsgStore::try_next`], but reads only the metadata.
+    fn next_meta(&self, filter: &FilterSet, from: Seq) -> Option<Meta>;
+    /// Like [`MsgStore::try_scan`], but reads only the metadata.
+    fn scan_meta(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>);
     /// Sets where the bodies of offloaded messages come from. Without a source they stay [`Cold`].
-    #[doc(hidden)]
-    fn set_cold_source(&mut self, _source: Option<Arc<dyn ColdSource>>) {}
+    fn set_cold_source(&mut self, source: Option<Arc<dyn ColdSource>>);
     /// Lets background work replace the messages before `before` with stubs. The owner must have saved them elsewhere.
     /// A lower value stops that at once, but brings nothing back: [`MsgStore::restore`] does. Opening or truncating the stream
     /// resets it to zero.
-    #[doc(hidden)]
-    fn offload(&mut self, _before: Seq) {}
+    fn offload(&mut self, before: Seq);
     /// The first sequence from which no live message is a stub, or is about to become one by a running job. Takes
     /// constant time.
-    #[doc(hidden)]
-    fn first_local(&self) -> Seq {
-        self.state().first_seq
-    }
+    fn first_local(&self) -> Seq;
     /// The first live stub from `from` on.
-    #[doc(hidden)]
-    fn next_stub(&self, _from: Seq) -> Option<Seq> {
-        None
-    }
+    fn next_stub(&self, from: Seq) -> Option<Seq>;
     /// Like [`State::bytes`], with about 8 bytes for each offloaded message. Takes constant time.
-    #[doc(hidden)]
-    fn local_bytes(&self) -> u64 {
-        self.state().bytes
-    }
+    fn local_bytes(&self) -> u64;
     /// The lowest sequence from which the messages take at most about `bytes`, counting stubs with their full size.
-    #[doc(hidden)]
-    fn start_of_newest(&self, _bytes: u64) -> Seq {
-        self.state().first_seq
-    }
+    fn start_of_newest(&self, bytes: u64) -> Seq;
     /// Marks all stubs as damaged, because their source is gone. A replica then repairs them from its peers.
-    #[doc(hidden)]
-    fn abandon_stubs(&mut self) {}
+    fn abandon_stubs(&mut self);
     /// Last message at or before `up_to` that matches `filter`.
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq>;
     /// Like [`MsgStore::last_matching`], but faster if few subjects match and their messages are old.
-    fn last_passing(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
-        self.last_matching(filter, up_to)
-    }
+    fn last_passing(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq>;
     /// The last message of a literal subject.
     fn last_for(&mut self, subject: &[u8]) -> Option<Seq>;
     /// State of a literal subject.
@@ -292,77 +257,51 @@ pub trait MsgStore: Send + Debug {
     fn due(&mut self, now_ns: i64, max: usize) -> Vec<Due>;
 
     /// The last damaged message whose subject may be unknown. Lookups by subject can miss it.
-    #[doc(hidden)]
-    fn last_unindexed(&self) -> Option<Seq> {
-        None
-    }
+    fn last_unindexed(&self) -> Option<Seq>;
 
     /// Starts and collects background work. Never waits for the disk.
     fn upkeep(&mut self, now_ns: i64) -> Upkeep;
     /// When [`MsgStore::upkeep`] is next due if the stream does not change, in wall clock nanoseconds; `None` for
     /// never. Excludes running background work and the store's own requests: see
     /// [`Store::upkeep_request`](crate::Store::upkeep_request).
-    fn next_upkeep_ns(&self) -> Option<i64> {
-        Some(0)
-    }
+    fn next_upkeep_ns(&self) -> Option<i64>;
     /// Registers `wake` to be called from another thread whenever a background job has finished, so that
     /// [`MsgStore::upkeep`] can collect its result. Only the first registration takes effect.
-    fn wake_with(&mut self, _wake: Wake) {}
+    fn wake_with(&mut self, wake: Wake);
     /// Whether a checkpoint at `applied` would make the next start noticeably faster.
-    fn is_far_ahead(&self, _applied: LogIndex) -> bool {
-        true
-    }
+    fn is_far_ahead(&self, applied: LogIndex) -> bool;
     /// Whether messages arrive faster than they are copied to segments, or than checkpoints free a nearly full disk: the
     /// owner should pause, and run upkeep meanwhile. False while copying fails, since the journal has everything.
     fn is_behind(&self) -> bool;
     /// Size of the messages that stay in memory because copying to segments fails, bytes. Zero on a full disk, where the
     /// journal refuses further messages.
-    fn stuck_bytes(&self) -> u64 {
-        0
-    }
+    fn stuck_bytes(&self) -> u64;
     /// Whether the last attempt to copy messages to a segment has failed, so that further ones would stay in memory.
-    #[doc(hidden)]
-    fn has_failed_write(&self) -> bool {
-        false
-    }
+    fn has_failed_write(&self) -> bool;
     /// Whether a checkpoint would free files, even without new entries.
-    #[doc(hidden)]
-    fn has_obsolete_files(&self) -> bool {
-        false
-    }
+    fn has_obsolete_files(&self) -> bool;
     /// Makes a checkpoint of everything up to `applied` and the owner's state, in the background.
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes);
     /// Index of the last durable checkpoint. A replica returns 0 from a [truncation](Self::truncate) until a later
     /// checkpoint is durable: the earlier checkpoint has different messages, even at the same index.
-    fn checkpointed(&self) -> LogIndex {
-        LogIndex(0)
-    }
+    fn checkpointed(&self) -> LogIndex;
     /// Takes a snapshot of the stream at `applied`, with the owner's state. Later changes do not affect the
     /// [`Snapshot`], which any thread can read. Copies no message; the cost is proportional to the number of segments.
     fn snapshot(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot;
     /// Whether every message was verified after its file last changed, so that [`Self::lost`] has all damaged ones.
-    fn is_verified(&self) -> bool {
-        true
-    }
+    fn is_verified(&self) -> bool;
     /// Verifies all messages in the background, at most once an hour.
-    #[doc(hidden)]
-    fn verify_soon(&mut self, _now_ns: i64) {}
+    fn verify_soon(&mut self, now_ns: i64);
     /// Sequences of damaged messages, at most `max` of them.
     fn lost(&self, max: usize) -> Vec<Seq>;
     /// Replaces damaged messages with the intact `copies` that another replica has, in the background. A copy may be a
     /// stub. Full copies also replace stubs, unless they are before the boundary of [`Self::offload`]. Returns `false` if
     /// one of them has no place in the store, or differs from its stub.
-    #[doc(hidden)]
-    fn restore(&mut self, _copies: &[crate::Batch]) -> bool {
-        false
-    }
+    fn restore(&mut self, copies: &[crate::Batch]) -> bool;
 
     /// Whether messages are waiting to be [restored](Self::restore). Those that replace stubs wait until a checkpoint
     /// has made them durable.
-    #[doc(hidden)]
-    fn is_restoring(&self) -> bool {
-        false
-    }
+    fn is_restoring(&self) -> bool;
 
     /// The stream's label.
     fn label(&self) -> &Bytes;
@@ -371,10 +310,7 @@ pub trait MsgStore: Send + Debug {
     /// Approximate memory in use, bytes.
     fn memory_bytes(&self) -> usize;
     /// Whether the stream's folder has, or may be about to get, other files than its label.
-    #[doc(hidden)]
-    fn has_files(&self) -> bool {
-        true
-    }
+    fn has_files(&self) -> bool;
     /// Removes all data.
     fn destroy(self: Box<Self>);
 }

@@ -90,9 +90,9 @@ pub(super) async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Byte
                 break;
             }
             reply.searched += 1;
-            match store.load(Seq(seq)) {
-                Ok(message) => {
-                    let records = message.encoded();
+            match store.meta(Seq(seq)) {
+                Ok(meta) => {
+                    let records = meta.into_stored().encoded();
                     bytes += records.len();
                     reply.copies.push(Run {
                         first: seq,

@@ -192,7 +192,7 @@ pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
             // Reading it marks the replica as damaged, so that the next request goes on to another server.
             if let Some(replica) = node.replica(group) {
                 replica
-                    .drive(move |_, stream, _| drop(stream.store().load(seq)))
+                    .drive(move |_, stream, _| drop(stream.store().meta(seq)))
                     .await;
             }
             "a message is corrupt on the peer's disk"

@@ -525,7 +525,7 @@ impl SimReplica {
     pub(crate) fn content(&mut self) -> Content {
         let state = self.group.store().state();
         let all = (state.first_seq.0..=state.last_seq.0).filter_map(|seq| {
-            let mut message = self.group.store().load(Seq(seq)).ok()?;
+            let mut message = self.group.store().meta(Seq(seq)).ok()?.into_stored();
             if message.is_stub() {
                 let saved = self.links.world.tier()?.message(self.group.manifest()?, Seq(seq));
                 message = saved.filter(|saved| {

@@ -263,7 +263,7 @@ fn check_local_bytes(world: &World, spec: &Spec) -> CheckResult {
             let store = replica.group.store();
             let state = store.state();
             let size = |seq| match store.load(Seq(seq)) {
-                Ok(message) if message.is_stub() => Some(STUB_BYTES),
+                Err(LoadError::Offloaded) => Some(STUB_BYTES),
                 Ok(message) => Some(Meta::from(message).accounted(Storage::File)),
                 Err(error) => (error != LoadError::Lost).then_some(0),
             };

@@ -36,7 +36,7 @@ use natterjack_subject::{Filter, FilterSet};
 use parking_lot::Mutex;
 
 use crate::batch::Committed;
-use crate::cold::{Cold, ColdSource};
+use crate::cold::{self, Cold, ColdSource, Meta, MetaRef};
 use crate::identity::label::{Label, has_only_label};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::UndrainedBytes;
@@ -281,23 +281,21 @@ impl MsgStore for StreamLog {
     }
 
     fn load(&self, seq: Seq) -> Result<Message, LoadError> {
-        self.read(seq)
+        self.read(seq).and_then(cold::local)
     }
 
-    fn next(&self, filter: &FilterSet, from: Seq) -> Option<Message> {
+    fn meta(&self, seq: Seq) -> Result<Meta, LoadError> {
+        self.read(seq).map(Meta)
+    }
+
+    fn next_meta(&self, filter: &FilterSet, from: Seq) -> Option<Meta> {
         self.find_next(filter, from)
             .inspect(|message| self.record_read(message.view()))
+            .map(Meta)
     }
 
-    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>) {
-        // The first message shows how far behind the reader is.
-        let mut is_first = true;
-        self.walk(filter, from, &mut |message| {
-            if std::mem::take(&mut is_first) {
-                self.record_read(message.record());
-            }
-            each(message)
-        });
+    fn scan_meta(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>) {
+        self.scan_stored(filter, from, &mut |message| each(MetaRef(message.record())));
     }
 
     fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold> {

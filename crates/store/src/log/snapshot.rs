@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::read::spans::slot_of;
 use super::{Storage, StreamLog};
-use crate::cold::{Cold, ColdSource, fetch};
+use crate::cold::{Cold, ColdSource, fetch, local};
 use crate::damage::Damage;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::memory::Reservation;
@@ -210,7 +210,7 @@ impl Snapshot {
         runs
     }
 
-    /// Reads a message.
+    /// Reads a message that is not offloaded.
     ///
     /// # Errors
     /// [`LoadError`]. A message that was erased since the snapshot was taken counts as deleted.
@@ -226,22 +226,21 @@ impl Snapshot {
         if seq >= self.tail_base {
             let record = self.tail.get(slot_of(seq.0, self.tail_base));
             let record = record.and_then(Clone::clone);
-            return record.map(Message::trusted).ok_or(LoadError::Deleted);
+            return local(record.map(Message::trusted).ok_or(LoadError::Deleted)?);
         }
         let n = self.segments.partition_point(|s| s.end() <= seq);
         let segment = self.segments.get(n).filter(|s| s.base <= seq);
         let found = segment.and_then(|s| Some(s.read(s.slot(seq)?)));
         match found {
             None | Some(Ok(None)) => Err(LoadError::Deleted),
-            Some(Ok(Some(message))) => Ok(message),
+            Some(Ok(Some(message))) => local(message),
             Some(Err(())) => Err(self.lost(seq)),
         }
     }
 
-    /// Calls `each` with the messages from `from` on, in order, until it breaks. A damaged message is passed as
-    /// [`LoadError::Lost`], and the scan continues. A secure erase blocks while `each` runs, so `each` must not wait
-    /// for the stream's owner.
-    pub fn scan(&self, from: Seq, each: &mut Each<'_>) {
+    /// Like [`Self::try_scan`], but passes the stub of an offloaded message instead of fetching it. This is for copying
+    /// the records as they are stored, to another replica or to a bucket.
+    pub fn scan_stored(&self, from: Seq, each: &mut Each<'_>) {
         let from = from.max(self.state.first_seq);
         let first = self.segments.partition_point(|s| s.end() <= from);
         for segment in &self.segments[first..] {
@@ -259,14 +258,16 @@ impl Snapshot {
         }
     }
 
-    /// Like [`Self::scan`], with the bodies of offloaded messages in place of their stubs.
+    /// Calls `each` with the messages from `from` on, in order, until it breaks. A damaged message is passed as
+    /// [`LoadError::Lost`], and the scan continues. A secure erase blocks while `each` runs, so `each` must not wait
+    /// for the stream's owner.
     ///
     /// # Errors
     /// The scan has stopped at a message that is being fetched. `each` has had all earlier ones.
     #[doc(hidden)]
     pub fn try_scan(&self, from: Seq, each: &mut Each<'_>) -> Result<(), Cold> {
         let mut outcome = Ok(());
-        self.scan(from, &mut |seq, found| {
+        self.scan_stored(from, &mut |seq, found| {
             let Some(stub) = found
                 .ok()
                 .map(|found| found.record())

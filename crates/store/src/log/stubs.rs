@@ -17,7 +17,7 @@ use crate::ids::Seq;
 use crate::record::{Message, RecordView};
 use crate::segment::Segment;
 use crate::segment::cursor::MessageRef;
-use crate::traits::{LoadError, MsgStore as _};
+use crate::traits::LoadError;
 
 /// Number of stubs at which a segment is full, so that expanding it takes little time and memory.
 pub(super) const SEGMENT_STUBS_MAX: usize = 40_000;
@@ -326,7 +326,7 @@ impl StreamLog {
         each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), Cold> {
         let mut outcome = Ok(());
-        self.scan(filter, from, &mut |found| {
+        self.scan_stored(filter, from, &mut |found| {
             if !found.record().is_stub() {
                 return each(found);
             }

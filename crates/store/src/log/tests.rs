@@ -267,7 +267,7 @@ impl Run {
     fn check_stubs(&mut self) {
         let (mut from, mut offloaded) = (Seq::ZERO, 0);
         for (seq, (subject, payload)) in &self.model.messages {
-            if self.log.load(Seq(*seq)).unwrap().is_stub() {
+            if self.log.meta(Seq(*seq)).unwrap().into_stored().is_stub() {
                 assert_eq!(self.log.next_stub(from), Some(Seq(*seq)));
                 (from, offloaded) = (
                     Seq(seq + 1),
@@ -449,17 +449,19 @@ impl Run {
         for from in [0, 1, self.model.last / 3, self.model.last / 2, self.model.last] {
             let later: Vec<u64> = hit.iter().copied().filter(|n| *n >= from).collect();
             assert_eq!(
-                self.log.next(&set, Seq(from)).map(|m| m.seq().0),
+                self.log.try_next(&set, Seq(from)).unwrap().map(|m| m.seq().0),
                 later.first().copied(),
                 "{texts:?} from {from}"
             );
             let mut scanned = Vec::new();
-            self.log.scan(&set, Seq(from), &mut |passing| {
-                let record = passing.record();
-                assert_eq!(passing.message().subject(), record.subject());
-                scanned.push(record.seq().0);
-                ControlFlow::Continue(())
-            });
+            self.log
+                .try_scan(&set, Seq(from), &mut |passing| {
+                    let record = passing.record();
+                    assert_eq!(passing.message().subject(), record.subject());
+                    scanned.push(record.seq().0);
+                    ControlFlow::Continue(())
+                })
+                .unwrap();
             assert_eq!(scanned, later, "{texts:?} from {from}");
             assert_eq!(
                 self.log.num_pending(&set, Seq(from), false).count,
@@ -753,10 +755,13 @@ fn large_messages_stay_in_memory_while_a_reader_lags() {
         records
     };
     assert!(append_and_drain(&mut run).is_unique(), "nobody has read");
-    run.log.next(&FilterSet::all(), Seq(1)).unwrap();
+    run.log.try_next(&FilterSet::all(), Seq(1)).unwrap().unwrap();
 
     let records = append_and_drain(&mut run);
-    for message in [run.log.next(&FilterSet::all(), Seq(5)), run.log.load(Seq(8)).ok()] {
+    for message in [
+        run.log.try_next(&FilterSet::all(), Seq(5)).unwrap(),
+        run.log.load(Seq(8)).ok(),
+    ] {
         assert!(
             records
                 .as_ptr_range()
@@ -765,7 +770,14 @@ fn large_messages_stay_in_memory_while_a_reader_lags() {
     }
     run.log.remove(Seq(5), false, &mut IgnoreRemoved);
     assert!(run.log.load(Seq(5)).is_err());
-    assert_eq!(run.log.next(&FilterSet::all(), Seq(5)).unwrap().seq(), Seq(6));
+    assert_eq!(
+        run.log
+            .try_next(&FilterSet::all(), Seq(5))
+            .unwrap()
+            .unwrap()
+            .seq(),
+        Seq(6)
+    );
     run.log.remove(Seq(6), true, &mut IgnoreRemoved);
     assert!(records.is_unique(), "an erased message is cached");
 
@@ -787,13 +799,14 @@ fn large_messages_are_stored_and_found() {
     let mut run = Run::sized(Storage::File, 4 * 1024 * 1024);
     let lens = |log: &dyn MsgStore, filter: &FilterSet| {
         let mut seen = Vec::new();
-        log.scan(filter, Seq(1), &mut |passing| {
+        log.try_scan(filter, Seq(1), &mut |passing| {
             let record = passing.record();
             let byte = u8::try_from(record.seq().0 % 251).unwrap();
             assert!(record.payload().iter().all(|b| *b == byte));
             seen.push((record.seq().0, record.payload().len()));
             ControlFlow::Continue(())
-        });
+        })
+        .unwrap();
         seen
     };
     let mut expected = Vec::new();
@@ -1083,7 +1096,7 @@ fn many_wildcard_filters_cost_one_pass_over_the_subjects() {
         assert_eq!(run.log.multi_last(&set, Seq(COUNT), 100).unwrap(), expected);
         assert_eq!(run.log.num_pending(&set, Seq(1), false).count, 10);
         assert_eq!(run.log.num_pending(&set, Seq(150), false).count, 9);
-        assert_eq!(run.log.next(&set, Seq(101)).unwrap().seq(), Seq(200));
+        assert_eq!(run.log.try_next(&set, Seq(101)).unwrap().unwrap().seq(), Seq(200));
     });
     assert!((1_000..100_000).contains(&steps), "{steps}");
 }

@@ -206,7 +206,7 @@ impl Model {
     pub(crate) fn contradicts(&self, log: &dyn MsgStore) -> Option<String> {
         let all = natterjack_subject::FilterSet::all();
         let mut from = Seq(0);
-        while let Some(message) = log.next(&all, from) {
+        while let Some(message) = log.try_next(&all, from).unwrap() {
             let seq = message.seq();
             let expected = self.messages.get(&seq.0).map(|(s, p)| (s.as_bytes(), &p[..]));
             if expected.is_some_and(|e| e != (message.subject(), message.payload())) {
@@ -220,10 +220,12 @@ impl Model {
     /// The first difference between this and a snapshot.
     pub(crate) fn differs_from(&self, snapshot: &Snapshot) -> Option<String> {
         let mut seen = Vec::new();
-        snapshot.scan(Seq(0), &mut |seq, found| {
-            seen.push((seq.0, found.map(|m| m.message())));
-            ControlFlow::Continue(())
-        });
+        snapshot
+            .try_scan(Seq(0), &mut |seq, found| {
+                seen.push((seq.0, found.map(|m| m.message())));
+                ControlFlow::Continue(())
+            })
+            .unwrap();
         for (seq, found) in &seen {
             let expected = self.messages.get(seq).map(|(s, p)| (s.as_bytes(), &p[..]));
             let loaded = snapshot.load(Seq(*seq));
@@ -253,7 +255,7 @@ impl Model {
         let mut seen = 0;
         let all = natterjack_subject::FilterSet::all();
         let mut from = Seq(0);
-        while let Some(message) = log.next(&all, from) {
+        while let Some(message) = log.try_next(&all, from).unwrap() {
             let seq = message.seq();
             let expected = self.messages.get(&seq.0).map(|(s, p)| (s.as_bytes(), &p[..]));
             if expected != Some((message.subject(), message.payload())) {

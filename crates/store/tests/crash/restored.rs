@@ -58,10 +58,12 @@ fn restore(store: &Store, list: &Log, snapshot: &Snapshot, coding: Coding) -> Gr
     store.disown(number).unwrap();
     log.set_compression(coding.compress);
     let mut messages = Vec::new();
-    snapshot.scan(Seq(0), &mut |_, found| {
-        messages.push(found.unwrap().message());
-        ControlFlow::Continue(())
-    });
+    snapshot
+        .try_scan(Seq(0), &mut |_, found| {
+            messages.push(found.unwrap().message());
+            ControlFlow::Continue(())
+        })
+        .unwrap();
     let mut rest = messages.iter().peekable();
     while let Some(first) = rest.peek() {
         let gap = first.seq().0 - log.state().last_seq.0 - 1;

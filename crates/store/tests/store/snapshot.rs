@@ -138,11 +138,13 @@ impl World {
 /// All a snapshot has; nothing where a message is damaged.
 fn contents(snapshot: &Snapshot) -> BTreeMap<u64, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();
-    snapshot.scan(Seq(0), &mut |seq, message| {
-        let message = message.map(|m| m.record().payload().to_vec());
-        found.insert(seq.0, message.ok());
-        ControlFlow::Continue(())
-    });
+    snapshot
+        .try_scan(Seq(0), &mut |seq, message| {
+            let message = message.map(|m| m.record().payload().to_vec());
+            found.insert(seq.0, message.ok());
+            ControlFlow::Continue(())
+        })
+        .unwrap();
     for (seq, scanned) in &found {
         let loaded = snapshot.load(Seq(*seq)).map(|m| m.payload().to_vec());
         assert_eq!(&loaded.ok(), scanned, "message {seq}");

@@ -39,7 +39,7 @@ fn push(runs: &mut Vec<Range<Seq>>, seq: Seq) {
 /// The stubs and damaged messages within `piece` that the ascending `copies` lack.
 fn lost_in(snapshot: &Snapshot, piece: &Piece, copies: &[Message]) -> Vec<Range<Seq>> {
     let mut runs = Vec::new();
-    snapshot.scan(Seq(piece.first), &mut |seq, found| {
+    snapshot.scan_stored(Seq(piece.first), &mut |seq, found| {
         if seq.0 > piece.last {
             return ControlFlow::Break(());
         }

@@ -133,7 +133,7 @@ impl<H: Host> Round<'_, H> {
         };
         let messages = &self.pinned.messages;
         self.host.compute(|| {
-            messages.scan(seqs.start, &mut |seq, found| {
+            messages.scan_stored(seqs.start, &mut |seq, found| {
                 each(seq, found.ok().map(|found| found.message()))
             })
         });

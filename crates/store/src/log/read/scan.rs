@@ -140,6 +140,23 @@ impl StreamLog {
         }
     }
 
+    /// Like [`Self::walk`], for a reader whose position the read cache should know.
+    pub(crate) fn scan_stored(
+        &self,
+        filter: &FilterSet,
+        from: Seq,
+        each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
+    ) {
+        // The first message shows how far behind the reader is.
+        let mut is_first = true;
+        self.walk(filter, from, &mut |message| {
+            if std::mem::take(&mut is_first) {
+                self.record_read(message.record());
+            }
+            each(message)
+        });
+    }
+
     /// Calls `each` with the live messages from `from` on that match `filter`, in order, until it breaks.
     pub(crate) fn walk(
         &self,

@@ -142,6 +142,7 @@ fn read(disk: &SimDisk, coding: Coding) -> (Found, Health) {
             Ok(m) => drop(messages.insert(seq, (m.subject().to_vec(), m.payload().to_vec()))),
             Err(LoadError::Lost) => lost.push(seq),
             Err(LoadError::NotFound | LoadError::Deleted) => {}
+            Err(error @ LoadError::Offloaded) => panic!("message {seq}: {error}"),
         }
     }
     assert_eq!(log.state().lost_msgs, lost.len() as u64);

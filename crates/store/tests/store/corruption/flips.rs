@@ -100,7 +100,7 @@ fn look(disk: &SimDisk, coding: Coding) -> usize {
             ),
             // Nothing may be left that says that the last one was there; the loss is reported all the same.
             Err(LoadError::Lost | LoadError::NotFound) => lost += 1,
-            Err(error @ LoadError::Deleted) => panic!("message {seq}: {error}"),
+            Err(error @ (LoadError::Deleted | LoadError::Offloaded)) => panic!("message {seq}: {error}"),
         }
     }
     assert!(

@@ -76,7 +76,10 @@ fn a_corrupt_or_missing_packed_file_is_found_and_repaired() {
         stream.reopen();
         stream.assert_has(1..=200);
         assert_eq!(stream.log.state(), state);
-        assert_eq!(stream.log.load(lost[0]).unwrap().is_stub(), with_stubs);
+        assert_eq!(
+            stream.log.load(lost[0]).err(),
+            with_stubs.then_some(LoadError::Offloaded)
+        );
     }
 }
 

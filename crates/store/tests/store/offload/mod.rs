@@ -18,8 +18,8 @@ use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::stubs::{Packer, unpack_batches};
 use natterjack_store::{
     AppendError, Batch, BatchBuilder, Cold, ColdSource, Encryption, EntryBody, GroupId, Health,
-    IgnoreRemoved, Key, Log, Message, MsgStore, NewRecord, Purge, Seq, Store, StoreOptions, StreamOptions,
-    fsck,
+    IgnoreRemoved, Key, LoadError, Log, Message, MsgStore, NewRecord, Purge, Seq, Store, StoreOptions,
+    StreamOptions, fsck,
 };
 use natterjack_subject::FilterSet;
 
@@ -340,6 +340,29 @@ fn readers_wait_for_a_missing_or_wrong_message() {
 }
 
 #[test]
+fn load_refuses_an_offloaded_message_and_replication_gets_its_stub() {
+    let mut stream = Stream::offloaded(5);
+    // A stub from another replica is in the tail at first.
+    let mut replica = Stream::new();
+    replica.append(stream.bucket.stubs(1..6).remove(0)).unwrap();
+    for stream in [&mut stream, &mut replica] {
+        stream.publish(1);
+        let snapshot = stream.log.snapshot(stream.group.last_index(), Vec::new().into());
+        assert_eq!(stream.log.load(Seq(5)), Err(LoadError::Offloaded));
+        assert_eq!(snapshot.load(Seq(5)), Err(LoadError::Offloaded));
+        assert_eq!(stream.log.load(Seq(6)).ok(), stream.bucket.get(Seq(6)));
+        assert_eq!(snapshot.load(Seq(6)).ok(), stream.bucket.get(Seq(6)));
+        assert!(stream.log.meta(Seq(5)).unwrap().into_stored().is_stub());
+        let mut stubs = Vec::new();
+        snapshot.scan_stored(Seq(5), &mut |_, found| {
+            stubs.push(found.unwrap().record().is_stub());
+            ControlFlow::Continue(())
+        });
+        assert_eq!(stubs, [true, false]);
+    }
+}
+
+#[test]
 fn a_snapshot_outlives_the_packed_files() {
     for destroys in [false, true] {
         let mut stream = Stream::offloaded(100);
@@ -434,7 +457,7 @@ fn no_crash_loses_a_message_or_a_finished_download() {
             assert_eq!((after.log.state(), after.store.health()), (state, Health::Ok));
             let first_stub = (1..=80)
                 .map(Seq)
-                .find(|seq| after.log.load(*seq).unwrap().is_stub());
+                .find(|seq| after.log.load(*seq) == Err(LoadError::Offloaded));
             assert_eq!(after.log.next_stub(Seq::ZERO), first_stub);
             assert!(operations < last || first_stub.is_none());
         }

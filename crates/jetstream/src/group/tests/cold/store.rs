@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use natterjack_store::{
-    Cold, Committed, Due, Limits, LoadError, LogIndex, Message, MessageRef, MsgStore, PendingCount, Purge,
-    Removed, Seq, Snapshot, State, SubjectState, TooMany, Upkeep,
+    Batch, Cold, ColdSource, Committed, Due, Limits, LoadError, LogIndex, Message, MessageRef, Meta, MetaRef,
+    MsgStore, PendingCount, Purge, Removed, Seq, Snapshot, State, SubjectState, TooMany, Upkeep, Wake,
 };
 use natterjack_subject::{Filter, FilterSet};
 
@@ -94,14 +95,14 @@ macro_rules! delegate {
 
 impl MsgStore for ColdStore {
     fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold> {
-        match self.0.load(seq) {
+        match self.0.try_load(seq)? {
             Ok(message) => check(seq).map(|()| Ok(message)),
             error => Ok(error),
         }
     }
 
     fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
-        let next = self.0.next(filter, from);
+        let next = self.0.try_next(filter, from)?;
         next.map(|message| check(message.seq()).map(|()| message))
             .transpose()
     }
@@ -113,14 +114,14 @@ impl MsgStore for ColdStore {
         each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), Cold> {
         let mut result = Ok(());
-        self.0.scan(filter, from, &mut |message| {
+        self.0.try_scan(filter, from, &mut |message| {
             result = check(message.record().seq());
             if result.is_ok() {
                 each(message)
             } else {
                 ControlFlow::Break(())
             }
-        });
+        })?;
         result
     }
 
@@ -131,8 +132,22 @@ impl MsgStore for ColdStore {
     delegate! { &Self:
         fn state() -> State;
         fn load(seq: Seq) -> Result<Message, LoadError>;
-        fn next(filter: &FilterSet, from: Seq) -> Option<Message>;
-        fn scan(filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>);
+        fn meta(seq: Seq) -> Result<Meta, LoadError>;
+        fn next_meta(filter: &FilterSet, from: Seq) -> Option<Meta>;
+        fn scan_meta(filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>);
+        fn first_local() -> Seq;
+        fn next_stub(from: Seq) -> Option<Seq>;
+        fn local_bytes() -> u64;
+        fn start_of_newest(bytes: u64) -> Seq;
+        fn last_unindexed() -> Option<Seq>;
+        fn next_upkeep_ns() -> Option<i64>;
+        fn is_far_ahead(applied: LogIndex) -> bool;
+        fn stuck_bytes() -> u64;
+        fn has_failed_write() -> bool;
+        fn has_obsolete_files() -> bool;
+        fn is_verified() -> bool;
+        fn is_restoring() -> bool;
+        fn has_files() -> bool;
         fn last_matching(filter: &FilterSet, up_to: Seq) -> Option<Seq>;
         fn subject_state(subject: &[u8]) -> Option<SubjectState>;
         fn first_for(subject: &[u8]) -> Option<Seq>;
@@ -163,5 +178,13 @@ impl MsgStore for ColdStore {
         fn checkpoint(applied: LogIndex, owner_state: Bytes);
         fn snapshot(applied: LogIndex, owner_state: Bytes) -> Snapshot;
         fn set_label(label: Bytes);
+        fn set_unread(is_unread: bool);
+        fn set_cold_source(source: Option<Arc<dyn ColdSource>>);
+        fn offload(before: Seq);
+        fn abandon_stubs();
+        fn last_passing(filter: &FilterSet, up_to: Seq) -> Option<Seq>;
+        fn wake_with(wake: Wake);
+        fn verify_soon(now_ns: i64);
+        fn restore(copies: &[Batch]) -> bool;
     }
 }

@@ -227,7 +227,7 @@ impl Rig {
     pub(super) fn refresh_live(&mut self) {
         self.live.clear();
         let (all, mut from) = (FilterSet::all(), Seq(1));
-        while let Some(message) = self.group.stream().store.next(&all, from) {
+        while let Some(message) = self.group.stream().store.next_meta(&all, from) {
             self.live.insert(message.seq().0, text(message.subject()));
             from = message.seq().next();
         }

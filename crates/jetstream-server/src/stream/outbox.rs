@@ -256,7 +256,7 @@ impl Effects for Outbox {
     fn log(&mut self, level: Level, text: &str) {
         match level {
             Level::Notice => tracing::info!("{text}"),
-            _ => Self::warn(text),
+            Level::Warning => Self::warn(text),
         }
     }
 

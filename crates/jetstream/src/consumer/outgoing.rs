@@ -6,11 +6,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use natterjack_jsapi::ApiError;
+use natterjack_jsapi::extensions::redrive::Location;
+use natterjack_jsapi::stream::Storage;
 use natterjack_store::Message;
 
 use super::pull::{WaitingPull, send_status};
 use super::{LEADERSHIP_CHANGE, WaitingPulls};
-use crate::effect::{Delivery, Effects, SendResult};
+use crate::effect::{Delivery, Effects, Level, SendResult, Stored};
 
 /// Memory of the waiting output of a stream's consumers at which they pause, bytes.
 const BYTES_MAX: usize = 8 << 20;
@@ -344,6 +347,49 @@ impl Effects for Gate<'_> {
 
     fn sent_first(&mut self, ts_ns: i64) {
         self.fx.sent_first(ts_ns);
+    }
+
+    fn out_of_room(&mut self, error: &ApiError, storage: Storage) {
+        self.fx.out_of_room(error, storage);
+    }
+
+    fn refused(&mut self, error: &ApiError) {
+        self.fx.refused(error);
+    }
+
+    fn send_dead_letter(
+        &mut self,
+        to: &[u8],
+        consumer: u32,
+        seq: u64,
+        headers: &[u8],
+        payload: &[u8],
+    ) -> SendResult {
+        self.fx.send_dead_letter(to, consumer, seq, headers, payload)
+    }
+
+    fn dead_letter_obstacle(&self, to: &[u8]) -> Option<&'static str> {
+        self.fx.dead_letter_obstacle(to)
+    }
+
+    fn delete_dead_letter(&mut self, location: Location) {
+        self.fx.delete_dead_letter(location);
+    }
+
+    fn log(&mut self, level: Level, text: &str) {
+        self.fx.log(level, text);
+    }
+
+    fn flush(&mut self) {
+        self.fx.flush();
+    }
+
+    fn received_ns(&self) -> u64 {
+        self.fx.received_ns()
+    }
+
+    fn stored(&mut self, stored: &Stored) {
+        self.fx.stored(stored);
     }
 
     fn random(&mut self) -> u64 {

@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::{Delivery, Effects, SendResult};
+use natterjack_jetstream::consumer::WaitingPulls;
+use natterjack_jetstream::effect::Level;
+use natterjack_jetstream::{Delivery, Effects, SendResult, Stored};
+use natterjack_jsapi::ApiError;
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::extensions::dead_letter::{CONSUMER, REASON};
+use natterjack_jsapi::extensions::redrive::Location;
+use natterjack_jsapi::stream::Storage;
 
 use crate::checks::Checks;
 use crate::checks::deliveries::Progress;
@@ -149,6 +154,46 @@ impl Effects for Outbox {
     }
 
     fn advisory(&mut self, _subject: &[u8], _json: &[u8]) {}
+
+    fn has_room(&self, _to: &[u8]) -> bool {
+        true
+    }
+
+    fn publish(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
+        self.send(to, reply, headers, payload)
+    }
+
+    fn wants_system_advisory(&self, _subject: &[u8]) -> bool {
+        false
+    }
+
+    fn system_advisory(&mut self, _subject: &[u8], _json: &[u8]) {}
+
+    fn out_of_room(&mut self, _error: &ApiError, _storage: Storage) {}
+
+    fn refused(&mut self, _error: &ApiError) {}
+
+    fn hand_over_pulls(&mut self, _consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
+        Some(pulls)
+    }
+
+    fn dead_letter_obstacle(&self, _to: &[u8]) -> Option<&'static str> {
+        None
+    }
+
+    fn delete_dead_letter(&mut self, _location: Location) {}
+
+    fn log(&mut self, _level: Level, _text: &str) {}
+
+    fn flush(&mut self) {}
+
+    fn received_ns(&self) -> u64 {
+        0
+    }
+
+    fn stored(&mut self, _stored: &Stored) {}
+
+    fn sent_first(&mut self, _ts_ns: i64) {}
 
     fn random(&mut self) -> u64 {
         random(u64::MAX)

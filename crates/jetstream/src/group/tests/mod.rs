@@ -25,17 +25,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
-use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::extensions::redrive::Location;
+use natterjack_jsapi::stream::{Storage, StreamConfig};
+use natterjack_jsapi::{ApiError, GoTime};
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{Disk as _, GroupId, Log, Store, StoreOptions, StreamOptions};
 
 use super::{Outcome, Proposal, StreamGroup, Ticket};
 use crate::clock::Now;
-use crate::consumer::{CheckContext, Limits, Names, config};
-use crate::effect::{Delivery, Effects, SendResult};
+use crate::consumer::{CheckContext, Limits, Names, WaitingPulls, config};
+use crate::effect::{Delivery, Effects, Level, SendResult, Stored};
 use crate::stream::{Context, Create, Incoming, NoStreams, check_create};
 use crate::{Command, Environment};
 
@@ -122,6 +123,40 @@ impl Effects for Recorder {
         self.advisories.push(text(subject));
         self.advisory_bodies.push(text(json));
     }
+
+    fn publish(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
+        self.send(to, reply, headers, payload)
+    }
+
+    fn wants_system_advisory(&self, _subject: &[u8]) -> bool {
+        false
+    }
+
+    fn system_advisory(&mut self, _subject: &[u8], _json: &[u8]) {}
+
+    fn out_of_room(&mut self, _error: &ApiError, _storage: Storage) {}
+
+    fn refused(&mut self, _error: &ApiError) {}
+
+    fn hand_over_pulls(&mut self, _consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
+        Some(pulls)
+    }
+
+    fn dead_letter_obstacle(&self, _to: &[u8]) -> Option<&'static str> {
+        None
+    }
+
+    fn delete_dead_letter(&mut self, _location: Location) {}
+
+    fn log(&mut self, _level: Level, _text: &str) {}
+
+    fn received_ns(&self) -> u64 {
+        0
+    }
+
+    fn stored(&mut self, _stored: &Stored) {}
+
+    fn sent_first(&mut self, _ts_ns: i64) {}
 
     fn random(&mut self) -> u64 {
         self.seed += 1;

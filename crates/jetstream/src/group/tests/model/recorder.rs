@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use natterjack_jsapi::ApiError;
+use natterjack_jsapi::extensions::redrive::Location;
+use natterjack_jsapi::stream::Storage;
+
 use super::reference::ObservedDelivery;
-use crate::effect::{Delivery, Effects, SendResult};
+use crate::consumer::WaitingPulls;
+use crate::effect::{Delivery, Effects, Level, SendResult, Stored};
 
 /// Output of the group.
 #[derive(Debug)]
@@ -78,6 +83,57 @@ impl Effects for Recorder {
         self.out
             .push_back(Output::Exceeded(name, digits.parse().unwrap()));
     }
+
+    fn has_room(&self, _to: &[u8]) -> bool {
+        true
+    }
+
+    fn publish(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
+        self.send(to, reply, headers, payload)
+    }
+
+    fn wants_system_advisory(&self, _subject: &[u8]) -> bool {
+        false
+    }
+
+    fn system_advisory(&mut self, _subject: &[u8], _json: &[u8]) {}
+
+    fn out_of_room(&mut self, _error: &ApiError, _storage: Storage) {}
+
+    fn refused(&mut self, _error: &ApiError) {}
+
+    fn hand_over_pulls(&mut self, _consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
+        Some(pulls)
+    }
+
+    fn send_dead_letter(
+        &mut self,
+        _to: &[u8],
+        _consumer: u32,
+        _seq: u64,
+        _headers: &[u8],
+        _payload: &[u8],
+    ) -> SendResult {
+        SendResult::NoInterest
+    }
+
+    fn dead_letter_obstacle(&self, _to: &[u8]) -> Option<&'static str> {
+        None
+    }
+
+    fn delete_dead_letter(&mut self, _location: Location) {}
+
+    fn log(&mut self, _level: Level, _text: &str) {}
+
+    fn flush(&mut self) {}
+
+    fn received_ns(&self) -> u64 {
+        0
+    }
+
+    fn stored(&mut self, _stored: &Stored) {}
+
+    fn sent_first(&mut self, _ts_ns: i64) {}
 
     fn random(&mut self) -> u64 {
         self.seed += 1;

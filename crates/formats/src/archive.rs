@@ -12,7 +12,6 @@ use minlz::Writer;
 
 use self::s2::Reader;
 
-#[doc(hidden)]
 pub mod s2;
 
 const MAGIC: &[u8; 8] = b"NATSARC1";

@@ -47,7 +47,6 @@ impl Allowances {
 
     /// Whether limits depend on the tier.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_tiers(&self) -> bool {
         !self.0.contains_key(ALL)
     }

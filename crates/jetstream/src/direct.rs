@@ -22,10 +22,9 @@ pub const EMPTY_REQUEST: Status = "408 Empty Request";
 pub const MALFORMED_REQUEST: Status = "408 Malformed Request";
 /// No such message.
 pub const NOT_FOUND: Status = "404 Message Not Found";
-#[doc(hidden)]
+/// The message exists, but cannot be read.
 pub const DAMAGED: Status = "500 Message Is Damaged";
 /// A message is offloaded, and has not been fetched in time.
-#[doc(hidden)]
 pub const TIER_UNAVAILABLE: Status = "500 Tier Unavailable";
 /// No subject of a `multi_last` request has a message.
 pub const NO_RESULTS: Status = "404 No Results";
@@ -108,7 +107,6 @@ fn start(store: &dyn MsgStore, request: &MsgGet) -> Seq {
 ///
 /// # Errors
 /// The message exists, and is being fetched.
-#[doc(hidden)]
 pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Message>, Cold> {
     if !request.last_by_subj.is_empty() {
         let last = last_seq_of(store, &request.last_by_subj);
@@ -123,7 +121,6 @@ pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Mes
 
 /// Whether a request for which [`try_find`] returns nothing names a damaged message. A client must not mistake that for a
 /// missing one.
-#[doc(hidden)]
 pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
     let seq = match request.last_by_subj.as_bytes() {
         [] => Some(Seq(request.seq)),
@@ -134,7 +131,6 @@ pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
 
 /// The result of [`Lookup::advance`].
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum Step {
     /// The answer, or the rest of a batch.
     Done(Answer),
@@ -144,7 +140,6 @@ pub enum Step {
 
 /// The progress of a direct get, so that a batch continues after an offloaded message has been fetched.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Lookup {
     budget: Budget,
     /// Number of messages returned so far.

@@ -19,7 +19,6 @@ pub mod environment;
 mod group;
 pub mod limits;
 pub mod meta;
-#[doc(hidden)]
 pub mod restore;
 pub mod source;
 pub mod stream;

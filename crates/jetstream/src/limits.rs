@@ -70,8 +70,6 @@ const _: () = assert!(BATCHES_MAX <= BATCHES_TOTAL_MAX && FAST_BATCHES_MAX <= FA
 pub(crate) const LOST_MAX: usize = 1_000;
 
 /// Interval at which a reader asks again for an offloaded message, if no fetch wakes it earlier, nanoseconds.
-#[doc(hidden)]
 pub const COLD_RETRY_NS: u64 = 1_000_000_000;
 /// How long a get or a `no_wait` pull waits for an offloaded message, nanoseconds. Clients time out after 5 seconds.
-#[doc(hidden)]
 pub const COLD_TIMEOUT_NS: u64 = 4_000_000_000;

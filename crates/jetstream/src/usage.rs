@@ -119,14 +119,12 @@ impl Charge {
     }
 
     /// Bytes that can be added without exceeding any limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn room(&self) -> u64 {
         self.smallest(|limit| limit.max().saturating_sub(limit.used()))
     }
 
     /// The same if nothing were in use.
-    #[doc(hidden)]
     #[must_use]
     pub fn capacity(&self) -> u64 {
         self.smallest(Usage::max)

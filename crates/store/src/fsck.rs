@@ -137,7 +137,6 @@ pub fn unnamed(
 ///
 /// # Errors
 /// As [`check`].
-#[doc(hidden)]
 pub fn labels(
     disk: &Arc<dyn Disk>,
     root: &Path,

@@ -179,7 +179,6 @@ impl Log {
     ///
     /// # Errors
     /// As for [`Log::append`].
-    #[doc(hidden)]
     pub fn append_delta(
         &self,
         command: Bytes,

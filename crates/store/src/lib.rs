@@ -44,13 +44,11 @@ mod log;
 mod member;
 mod memory;
 pub mod record;
-#[doc(hidden)]
 pub mod seeded;
 mod segment;
 mod sorted;
 mod stats;
 mod store;
-#[doc(hidden)]
 pub mod stubs;
 mod subjects;
 mod traits;
@@ -58,7 +56,6 @@ mod worker;
 
 pub use batch::buffer_pool::Buffer;
 pub use batch::{Batch, BatchBuilder, Committed, EntryBody};
-#[doc(hidden)]
 pub use cold::{Cold, ColdSource, Meta, MetaRef};
 pub use crypto::{Cipher, Encryption, Key};
 pub use disk::{Disk, DiskFile, OsDisk};
@@ -68,7 +65,6 @@ pub use identity::strays::Stray;
 pub use ids::{GroupId, LogIndex, Seq};
 pub use journal::{AppendError, Completion, InlineCommitter, InlineWriter, JournalStats, SyncMode};
 pub use log::{Snapshot, Storage, StreamOptions, accounted, is_far_ahead};
-#[doc(hidden)]
 pub use member::DamagedRun;
 pub use member::{LogBody, LogId, LogRecord, MemberLog};
 pub use memory::MemoryUse;

@@ -42,8 +42,7 @@ pub mod flags {
     /// Stands for a message that is damaged beyond recovery.
     pub const LOST: u16 = 1 << 10;
     /// Stands for a message whose headers and payload are offloaded.
-    #[doc(hidden)]
-    pub const STUB: u16 = 1 << 11;
+    pub(crate) const STUB: u16 = 1 << 11;
     /// The bytes were overwritten; only the fixed part counts.
     pub const ERASED: u16 = 1 << 15;
 }
@@ -220,7 +219,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// Whether the record only stands for a message whose headers and payload are offloaded.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stub(self) -> bool {
         self.flags() & flags::STUB != 0
@@ -251,7 +249,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// Size of the message as nats-server counts it; for a stub, of the message that it stands for.
-    #[doc(hidden)]
     #[must_use]
     pub fn accounted(self, storage: Storage) -> u64 {
         let size = self.body_size();
@@ -321,7 +318,6 @@ pub struct Message {
 
 impl Message {
     /// The message as a record of a [`Batch`](crate::Batch).
-    #[doc(hidden)]
     #[must_use]
     pub fn encoded(&self) -> Bytes {
         self.record.slice(..self.view().stride().min(self.record.len()))
@@ -340,14 +336,12 @@ impl Message {
     }
 
     /// The message's record.
-    #[doc(hidden)]
     #[must_use]
     pub fn view(&self) -> RecordView<'_> {
         RecordView::trusted(&self.record)
     }
 
     /// Whether this only stands for a message whose headers and payload are offloaded.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stub(&self) -> bool {
         self.view().is_stub()

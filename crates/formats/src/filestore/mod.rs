@@ -20,7 +20,6 @@ mod consumer;
 mod fields;
 mod index;
 mod meta;
-#[doc(hidden)]
 pub mod raft;
 mod sources;
 mod walk;

@@ -20,7 +20,6 @@ const STATE_BYTES_MAX: usize = 1 << 30;
 
 /// The end of a raft log. A greater one is more up to date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct LogPosition {
     /// Term of the last entry.
     pub term: u64,

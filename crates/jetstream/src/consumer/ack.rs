@@ -27,12 +27,13 @@ pub(crate) struct AckEffects {
 }
 
 /// How deliveries have ended since this server began to serve a consumer, for monitoring.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AckCounts {
+    /// Positive acknowledgements.
     pub acks: u64,
+    /// Negative acknowledgements.
     pub naks: u64,
+    /// Terminations.
     pub terms: u64,
     /// Messages that reached `max_deliver` and have no dead letter.
     pub given_up: u64,
@@ -42,8 +43,9 @@ pub struct AckCounts {
     pub dead_letters_left: u64,
     /// When the latest dead letter was stored.
     pub last_dead_letter_ns: i64,
-    /// Reports of a worker that it is still processing a message, and the time of the latest.
+    /// Reports of a worker that it is still processing a message.
     pub progress: u64,
+    /// When the latest of them arrived.
     pub last_progress_ns: i64,
 }
 
@@ -63,7 +65,6 @@ impl AckCounts {
 
 impl Consumers {
     /// How the deliveries of consumer `id` have ended.
-    #[doc(hidden)]
     #[must_use]
     pub fn ack_counts(&self, id: u32) -> AckCounts {
         self.get(id).map(|c| c.ack_counts).unwrap_or_default()

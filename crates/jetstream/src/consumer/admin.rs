@@ -42,7 +42,6 @@ pub(super) fn has_one_replica(config: &ConsumerConfig, retention: Retention) -> 
 }
 
 /// Effective replica count of a consumer on a stream with `stream_replicas` replicas.
-#[doc(hidden)]
 #[must_use]
 pub fn replicas(config: &ConsumerConfig, retention: Retention, stream_replicas: i64) -> i64 {
     match config.num_replicas {

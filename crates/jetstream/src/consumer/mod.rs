@@ -47,7 +47,6 @@ pub use machine::{Consumer, Names};
 use natterjack_jsapi::extensions::ConsumerSettings;
 use persistence::checkpoint::{decode_list, decode_tail, encode_list};
 pub(crate) use persistence::delta::{decode_reset, reset as reset_change};
-#[doc(hidden)]
 pub use persistence::import_export::archived;
 pub(crate) use persistence::import_export::{DecodedConsumer, is_state_in_range};
 pub use persistence::state::{SequencePair, State};

@@ -123,7 +123,6 @@ fn is_declared_again(old: &ConsumerConfig, config: &ConsumerConfig) -> bool {
 impl StreamGroup {
     /// Completes the `config` of a request with the `natterjack.*` settings that it omits and its consumer has. Returns
     /// their keys. Call before [`Self::admit_consumer`].
-    #[doc(hidden)]
     pub fn keep_consumer_settings(&self, name: &str, config: &mut ConsumerConfig) -> Vec<&'static str> {
         // The consumers of an incoming stream follow their originals, and those of mirrors and sources get other names.
         if self.stream.is_incoming || config.direct || config.sourcing {
@@ -214,7 +213,6 @@ impl StreamGroup {
     ///
     /// # Errors
     /// nats-server's error if the account has no limits for the consumer's tier.
-    #[doc(hidden)]
     pub fn consumer_limits(
         &self,
         environment: &Environment,
@@ -226,7 +224,6 @@ impl StreamGroup {
 
     /// Whether no creation or update in flight can affect [`Self::admit_consumer`] for `config`. `in_flight` has the
     /// names of their consumers.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_independent(&self, config: &ConsumerConfig, limits: &Limits, in_flight: &[String]) -> bool {
         let (stream, count) = (
@@ -244,7 +241,6 @@ impl StreamGroup {
     }
 
     /// Whether creating or updating a consumer with `config` may scan many messages.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_creation_long(&self, config: &ConsumerConfig) -> bool {
         let exists = |name: &str| self.consumers.lookup(name).is_some();

@@ -195,7 +195,6 @@ impl StreamGroup {
     }
 
     /// Lets the readers that wait for offloaded messages try again, because a fetch has ended. Call [`Self::run`] next.
-    #[doc(hidden)]
     pub fn on_fetched(&mut self, now: Now) {
         self.consumers.on_fetched(now);
         self.stream.late_ttls.resume(self.stream.store.as_ref());
@@ -352,7 +351,6 @@ impl StreamGroup {
     ///
     /// # Errors
     /// The damaged message that may be a later one.
-    #[doc(hidden)]
     pub fn check_last_get(&mut self, request: &MsgGet) -> Result<(), ApiError> {
         if self.stream.store.last_unindexed().is_none() {
             return Ok(());

@@ -132,7 +132,6 @@ impl StreamGroup {
     }
 
     /// Starts a checkpoint of a standalone stream. Nothing may be in flight.
-    #[doc(hidden)]
     pub fn start_checkpoint(&mut self) {
         // The checkpoint includes the rejected changes. If they were also retried, a restart would apply them twice.
         self.retry_changes.clear();

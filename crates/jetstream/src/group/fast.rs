@@ -18,7 +18,6 @@ impl StreamGroup {
     /// Encodes the open fast batches of a [drained](Self::is_drained) leader for its successor; `None` if there are
     /// none.
     #[must_use]
-    #[doc(hidden)]
     pub fn fast_batches(&self) -> Option<Vec<u8>> {
         if self.stream.fast_batches.is_empty() || !self.is_drained() {
             return None;
@@ -32,7 +31,6 @@ impl StreamGroup {
     /// Continues the [fast batches](Self::fast_batches) of the previous leader, and acknowledges what is stored to
     /// their publishers. Does nothing if that leader stored more messages afterwards, since their batch positions are
     /// unknown.
-    #[doc(hidden)]
     pub fn adopt_fast_batches(&mut self, mut bytes: &[u8], now: Now, fx: &mut dyn Effects) {
         if take(&mut bytes) != Some(self.stream.store.state().last_seq.0) {
             return;

@@ -193,7 +193,6 @@ impl StreamGroup {
 
     /// Whether all of this server's changes are committed to the stream's log, so that a successor repeats no delivery.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_drained(&self) -> bool {
         let is_reported = |served: &FollowerConsumers| served.sent.is_none() && !served.is_urgent();
         self.is_settled()

@@ -70,7 +70,6 @@ impl StreamGroup {
     }
 
     /// Bytes of the messages that are proposed and not applied.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_flight_bytes(&self) -> usize {
         let sizes = self.in_flight.iter().map(|(_, body, _)| match body {
@@ -99,7 +98,6 @@ impl StreamGroup {
     }
 
     /// Counts unacknowledged publishes: those of the next entry (`None` if it must not wait), and those in flight.
-    #[doc(hidden)]
     #[must_use]
     pub fn pending_acks(&self) -> (Option<usize>, usize) {
         let is_alone = self.closed.is_empty() && self.commands.is_empty() && self.ack_replies.is_empty();
@@ -262,7 +260,6 @@ impl StreamGroup {
 
     /// Ends the delay of the consumers' changes, so that the next proposals include them. Returns whether any changes
     /// are not committed yet.
-    #[doc(hidden)]
     pub fn expedite_changes(&mut self) -> bool {
         let has_changes = self.consumers.has_changes();
         if has_changes {

@@ -90,7 +90,6 @@ pub struct Proposal {
 
 impl Proposal {
     /// Whether the entry has consumer changes, which build on those of earlier entries.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_consumer_changes(&self) -> bool {
         self.waiters.has_consumer_changes

@@ -28,7 +28,6 @@ pub(super) fn interest_in(
 impl StreamGroup {
     /// Size of the open atomic batches, which the next published message may commit.
     #[must_use]
-    #[doc(hidden)]
     pub const fn open_batch_bytes(&self) -> usize {
         self.stream.atomic_batches.bytes()
     }
@@ -99,7 +98,6 @@ impl StreamGroup {
 
     /// Checks a trace-only message without storing it. If [`Self::publish`] would refuse it or find a duplicate, answers
     /// the publisher in the same way and returns that verdict.
-    #[doc(hidden)]
     pub fn dry_run(&mut self, now: Now, message: &Incoming<'_>, fx: &mut dyn Effects) -> Option<Verdict> {
         let (subject, has_interest) = self.destination(now, message.subject);
         let transformed = Incoming {

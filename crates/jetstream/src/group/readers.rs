@@ -59,7 +59,6 @@ impl PendingReaders {
 
 impl StreamGroup {
     /// Whether this server leads a replicated stream on which a consumer with `config` is a reader.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_reader(&self, config: &ConsumerConfig) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.leads)
@@ -74,7 +73,6 @@ impl StreamGroup {
     }
 
     /// Whether consumer `id` is a reader that other servers do not know yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_uncommitted_reader(&self, id: u32) -> bool {
         self.readers.unlogged.contains(&id) || self.readers.proposed.contains(&id)
@@ -82,7 +80,6 @@ impl StreamGroup {
 
     /// Applies `command` at once if it creates a reader, and returns the reader's id. The caller must have confirmed
     /// its leadership since the request arrived, or the reader could miss acknowledged messages.
-    #[doc(hidden)]
     pub fn start_reader(&mut self, command: &Command, now: Now, fx: &mut dyn Effects) -> Option<u32> {
         let Command::ConsumerCreate(created) = command else {
             return None;

@@ -19,14 +19,12 @@ impl StreamGroup {
     ///
     /// # Errors
     /// Why the consumer cannot take the message.
-    #[doc(hidden)]
     pub fn redrive(&mut self, id: u32, request: &Redrive, now: Now) -> Result<&'static str, &'static str> {
         self.consumers
             .redrive(id, request, self.stream.store.as_ref(), now)
     }
 
     /// Sends an empty message to `reply` once the changes of consumer `id` so far are committed.
-    #[doc(hidden)]
     pub fn confirm_changes(&mut self, id: u32, reply: &[u8], fx: &mut dyn Effects) {
         self.confirm_when_committed(id, Some(reply), fx);
     }
@@ -89,7 +87,6 @@ impl StreamGroup {
     }
 
     /// Handles the payload of a reply to [`Effects::send_dead_letter`].
-    #[doc(hidden)]
     pub fn on_dead_letter_reply(&mut self, consumer: u32, seq: u64, reply: &[u8], now: Now) {
         if self.consumers.on_dead_letter_reply(consumer, seq, reply, now) {
             self.release_messages(seq, seq);

@@ -52,7 +52,6 @@ impl Tiering {
 }
 
 /// Changes whenever [`natterjack_tier::run`] may have new work, and rarely otherwise.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TierSignal {
     bytes: u64,
@@ -63,14 +62,12 @@ pub struct TierSignal {
 
 impl StreamGroup {
     /// What the stream's log says is in its bucket. Each change makes a new allocation while a clone is held.
-    #[doc(hidden)]
     #[must_use]
     pub const fn manifest(&self) -> Option<&Arc<Manifest>> {
         self.stream.manifest.as_ref()
     }
 
     /// The tier task must be woken when this changes, and also for changes of the manifest, the configuration and the server's settings.
-    #[doc(hidden)]
     #[must_use]
     pub fn tier_signal(&self) -> TierSignal {
         TierSignal {
@@ -82,13 +79,11 @@ impl StreamGroup {
     }
 
     /// Makes the stream refuse publishes, because its tier is read-only.
-    #[doc(hidden)]
     pub const fn set_read_only(&mut self, is_read_only: bool) {
         self.stream.is_read_only = is_read_only;
     }
 
     /// Counts the local bytes against the storage limits again, after messages were offloaded or downloaded.
-    #[doc(hidden)]
     pub fn update_usage(&mut self) {
         self.stream.update_usage();
     }
@@ -109,7 +104,6 @@ impl StreamGroup {
 
     /// Continues a restored stream after `copied`, the position of a mirror or source that has messages from after the
     /// recovery point. It would otherwise skip as many new ones. Returns the sequences that were assigned since the restore.
-    #[doc(hidden)]
     pub fn continue_after_copy(&mut self, copied: u64) -> Option<Range<u64>> {
         let is_open = !self.is_following() && !self.stream.is_incoming;
         let restored = self.restored_before(copied).filter(|_| is_open)?;
@@ -138,7 +132,6 @@ impl StreamGroup {
     ///
     /// # Errors
     /// The update names another tier, or needs messages that may be offloaded.
-    #[doc(hidden)]
     pub fn check_tier_update(&self, config: &StreamConfig) -> Result<(), ApiError> {
         let Some(manifest) = self
             .manifest()
@@ -259,7 +252,6 @@ const fn own_time(now: natterjack_tier::Now) -> Now {
     }
 }
 
-#[doc(hidden)]
 impl natterjack_tier::Stream for StreamGroup {
     fn store(&mut self) -> &mut dyn MsgStore {
         self.stream.store.as_mut()

@@ -25,7 +25,6 @@ impl StreamGroup {
     ///
     /// # Errors
     /// Returns any other command, which the caller must [propose](Self::propose).
-    #[doc(hidden)]
     pub fn apply_unlogged(
         &mut self,
         command: Command,

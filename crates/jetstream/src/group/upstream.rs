@@ -212,7 +212,6 @@ impl StreamGroup {
 
     /// Acknowledges the messages up to `seq` for the consumer `id` of a mirror or source that has stored them. Call
     /// before resetting the consumer, which forgets its pending messages.
-    #[doc(hidden)]
     pub fn confirm_copied(&mut self, id: u32, seq: u64, now: Now) {
         for (first, last) in self
             .consumers

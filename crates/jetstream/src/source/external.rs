@@ -26,7 +26,6 @@ const DEFAULT_API_PREFIX: &str = "$JS.API";
 /// Error text for an answer that has neither an error nor a consumer.
 const NO_CONSUMER: &str = "invalid consumer create response";
 /// Header with the last origin sequence whose copy is durable. nats-server ignores it.
-#[doc(hidden)]
 pub const COPIED: &str = "Natterjack-Copied";
 
 /// The API level that a request requires of the origin's server.
@@ -181,7 +180,6 @@ impl RemoteSource {
 
     /// As [`Self::new`], but resumes after `stored`, the last sequence whose copy is durable. The origin may remove
     /// the messages before the start, so copies that are still in flight are requested again.
-    #[doc(hidden)]
     #[must_use]
     pub fn resuming(
         page_request: &PageRequest,
@@ -247,7 +245,6 @@ impl RemoteSource {
 
     /// Downgrades the request if `answer` shows that the origin's server is too old for it. Returns whether to send it
     /// again.
-    #[doc(hidden)]
     pub fn fall_back(&mut self, answer: &[u8], random: &mut dyn FnMut() -> u64) -> bool {
         let refusal = json::from_slice::<Refusal>(answer).ok();
         let too_new = [

@@ -73,7 +73,6 @@ pub fn stream_of(template: &Template, subject: &str) -> StreamConfig {
 ///
 /// # Errors
 /// Those of a create request.
-#[doc(hidden)]
 pub fn check_stream(config: &StreamConfig, context: &Context<'_>) -> Result<Create, ApiError> {
     check_creation(&config.name, config, Some(&config.metadata), context, |_| Ok(()))
 }

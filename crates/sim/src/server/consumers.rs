@@ -222,7 +222,6 @@ impl SimReplica {
                     self.send_to_leader(move |leader, _| leader.group.on_summary(&summary))
                 }
                 GroupAction::Transfer { key, .. } => self.transfer_group(key),
-                _ => {}
             }
         }
     }

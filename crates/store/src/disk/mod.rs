@@ -23,7 +23,6 @@ pub use os::OsDisk;
 pub(crate) use os::is_near_map_limit;
 pub use platform::is_portable;
 pub(crate) use platform::platform;
-#[doc(hidden)]
 pub use private::{close_tree, is_open_to_all};
 pub use staging::HugePages;
 
@@ -102,7 +101,6 @@ pub trait Disk: Send + Sync + Debug {
     }
 
     /// Pauses before another attempt at a read that has failed for lack of descriptors or memory.
-    #[doc(hidden)]
     fn await_resources(&self) {
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
@@ -156,17 +154,14 @@ pub trait DiskFile: Send + Sync + Debug {
     }
 
     /// When the file was last modified, in nanoseconds since the epoch, if that is known.
-    #[doc(hidden)]
     fn modified_ns(&self) -> Option<i64> {
         None
     }
 
     /// Sets that time, where that is possible.
-    #[doc(hidden)]
     fn set_modified_ns(&self, _at_ns: i64) {}
 
     /// Whether long aligned slices are written in place, so that aligning them is worth some padding.
-    #[doc(hidden)]
     fn prefers_zero_copy(&self) -> bool {
         true
     }

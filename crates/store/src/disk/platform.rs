@@ -75,7 +75,6 @@ pub(crate) fn platform() -> &'static dyn Platform {
 }
 
 /// Whether the store does without the calls that only Linux has.
-#[doc(hidden)]
 #[must_use]
 pub fn is_portable() -> bool {
     static REQUESTED: LazyLock<bool> =

@@ -92,7 +92,6 @@ impl SimDisk {
     }
 
     /// Exempts the files in `folder` from [`Self::refuse_opening`].
-    #[doc(hidden)]
     pub fn spare(&self, folder: PathBuf) {
         self.0.lock().spared = Some(folder);
     }
@@ -104,7 +103,6 @@ impl SimDisk {
     }
 
     /// Bytes written so far.
-    #[doc(hidden)]
     #[must_use]
     pub fn written(&self) -> u64 {
         let bytes = |op: &Op| match op {

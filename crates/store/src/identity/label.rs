@@ -24,7 +24,6 @@ pub fn read_plain_label(disk: &dyn Disk, folder: &Path) -> Option<Bytes> {
 }
 
 /// Whether `dir` is known to hold no other file than a label.
-#[doc(hidden)]
 #[must_use]
 pub fn has_only_label(disk: &dyn Disk, dir: &Path) -> bool {
     disk.list(dir)

@@ -71,13 +71,11 @@ impl Store {
     ///
     /// # Errors
     /// On an I/O error.
-    #[doc(hidden)]
     pub fn stray(&self, id: GroupId) -> io::Result<Stray> {
         describe(self.disk(), self.pool(), &self.stream_dir(id), id)
     }
 
     /// Whether the folder of a stream lacks even its label.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_empty_folder(&self, id: GroupId) -> bool {
         self.disk()
@@ -86,14 +84,12 @@ impl Store {
     }
 
     /// The owner's text in the label of a stream, which need not be open.
-    #[doc(hidden)]
     #[must_use]
     pub fn label(&self, id: GroupId) -> Option<Bytes> {
         self.read_label(id).ok()?.map(|label| label.text)
     }
 
     /// The last sequence in the checkpoint of a stream that is not open.
-    #[doc(hidden)]
     #[must_use]
     pub fn checkpointed_seq(&self, id: GroupId) -> Option<u64> {
         let copies = Checkpoint::read(self.disk(), self.pool().vault.as_deref(), &self.stream_dir(id));
@@ -157,7 +153,6 @@ impl Store {
     ///
     /// # Errors
     /// On an I/O error.
-    #[doc(hidden)]
     pub fn finish_deletions(&self, deleted: &BTreeSet<GroupId>) -> io::Result<()> {
         for id in self.streams()? {
             if deleted.contains(&id) && has_only_label(self.disk(), &self.stream_dir(id)) {

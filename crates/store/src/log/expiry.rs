@@ -10,7 +10,6 @@ const SECOND_NS: i64 = 1_000_000_000;
 const PAGE: u64 = 4096;
 
 /// Whether time stamp `ts_ns` is so far after a later reading of the clock that one of the two clocks was wrong.
-#[doc(hidden)]
 #[must_use]
 pub const fn is_far_ahead(ts_ns: i64, later_ns: i64) -> bool {
     ts_ns.saturating_sub(later_ns) > 10 * SECOND_NS

@@ -155,7 +155,6 @@ impl Snapshot {
     }
 
     /// The first message from `from` on that was erased since the snapshot was taken.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_erased(&self, from: Seq) -> Option<Seq> {
         self.erased.read_recursive().range(from..).next().copied()
@@ -163,14 +162,12 @@ impl Snapshot {
 
     /// Sequence of the last corrupt message that was read from this snapshot. Such a read does not mark the stream as
     /// damaged, because the message may have been repaired since. Load it from the stream to do that.
-    #[doc(hidden)]
     #[must_use]
     pub fn corrupt(&self) -> Option<Seq> {
         *self.corrupt.lock()
     }
 
     /// Ascending runs of the live messages among `seqs`, including damaged ones. Reads no record.
-    #[doc(hidden)]
     #[must_use]
     pub fn live_runs(&self, seqs: Range<Seq>) -> Vec<Range<Seq>> {
         let seqs = seqs.start.max(self.state.first_seq)..seqs.end.min(self.state.last_seq.next());
@@ -264,7 +261,6 @@ impl Snapshot {
     ///
     /// # Errors
     /// The scan has stopped at a message that is being fetched. `each` has had all earlier ones.
-    #[doc(hidden)]
     pub fn try_scan(&self, from: Seq, each: &mut Each<'_>) -> Result<(), Cold> {
         let mut outcome = Ok(());
         self.scan_stored(from, &mut |seq, found| {

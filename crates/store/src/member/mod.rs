@@ -187,7 +187,6 @@ impl MemberLog {
     }
 
     /// Whether a read from `index` on has to wait for the disk. The newest entries are in memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_blocks(&self, index: LogIndex) -> bool {
         self.log.is_on_disk(index)
@@ -216,7 +215,6 @@ impl MemberLog {
     }
 
     /// Removes the checkpoint of a group without messages, after everything that was appended is durable.
-    #[doc(hidden)]
     pub fn remove_checkpoint(&self, done: Box<dyn FnOnce(io::Result<()>) + Send>) {
         let (context, dir, log) = (Arc::clone(&self.context), self.dir.clone(), Arc::clone(&self.log));
         let _outcome = self.context.worker.submit(move || {
@@ -250,7 +248,6 @@ impl MemberLog {
     }
 
     /// Whether the disk is full or nearly so.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_low_on_space(&self) -> bool {
         self.context.journal.is_low()
@@ -258,7 +255,6 @@ impl MemberLog {
 
     /// Fails all writes that the journal has not begun, for a group that is about to be deleted. On a full disk they
     /// would wait for the space that the deletion frees.
-    #[doc(hidden)]
     pub fn close(&self) {
         self.log.close();
     }

@@ -116,7 +116,6 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::open_stream`].
-    #[doc(hidden)]
     pub fn open_sole_member_stream(
         &self,
         id: GroupId,

@@ -120,8 +120,7 @@ impl Control {
 impl Stream {
     /// Wakes the readers that wait for offloaded messages. Any thread may call this after a fetch. A failed fetch must
     /// not be repeated at once, since the readers ask for it again.
-    #[doc(hidden)]
-    pub fn on_cold_fetched(&self) {
+    pub(crate) fn on_cold_fetched(&self) {
         self.send(Control::ColdFetched);
     }
 }

@@ -22,7 +22,6 @@ use crate::effect::Effects;
 
 /// The waiting pull requests of one consumer, detached from the server that received them.
 #[derive(Debug, Clone, Default)]
-#[doc(hidden)]
 pub struct WaitingPulls(pub(crate) Vec<WaitingPull>);
 
 impl WaitingPulls {
@@ -122,7 +121,6 @@ impl WaitingPulls {
 impl Consumers {
     /// Copies the waiting requests of a consumer; `None` unless it is served here.
     #[must_use]
-    #[doc(hidden)]
     pub fn waiting_pulls(&self, id: u32) -> Option<WaitingPulls> {
         let consumer = self.get(id).filter(|consumer| !consumer.is_remote)?;
         Some(WaitingPulls(consumer.waiting.iter().cloned().collect()))
@@ -130,7 +128,6 @@ impl Consumers {
 
     /// Whether a request with this reply subject waits at a consumer.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_pull(&self, id: u32, reply: &[u8]) -> bool {
         self.get(id)
             .is_some_and(|consumer| consumer.waiting.iter().any(|pull| pull.reply == reply))
@@ -138,7 +135,6 @@ impl Consumers {
 
     /// Whether a request for one message may be served again although a crashed server may already have served it. That
     /// is safe only if a surplus message, which the client ignores, will be redelivered.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_repeat_pull(&self, id: u32, reply: &[u8]) -> bool {
         let redelivers =
@@ -152,7 +148,6 @@ impl Consumers {
     ///   [safe](Self::may_repeat_pull). Its `fetch` of several messages ends at a second status.
     /// - An ordered consumer of nats.js resets itself on a repeated delivery, and then stalls if it had a request open.
     ///   So it gets a message instead of the 408, and pulls after that.
-    #[doc(hidden)]
     pub fn recover_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now, fx: &mut dyn Effects) {
         let is_single =
             |pull: &WaitingPull| pull.remaining == 1 && pull.delivered == 0 && pull.heartbeat == 0;
@@ -176,7 +171,6 @@ impl Consumers {
     }
 
     /// Continues the requests of the consumer's previous server, ahead of newer ones of the same priority.
-    #[doc(hidden)]
     pub fn adopt_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now) {
         let Some(consumer) = self.local_mut(id) else {
             return;
@@ -191,7 +185,6 @@ impl Consumers {
     }
 
     /// Pauses a consumer's deliveries until `until_ns`, monotonic, and marks its unlogged changes as urgent.
-    #[doc(hidden)]
     pub fn pause_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
         if let Some(consumer) = self.local_mut(id) {
             consumer.hold_until = consumer.hold_until.max(until_ns);
@@ -201,7 +194,6 @@ impl Consumers {
     }
 
     /// Ends the pause of a consumer that [`Self::pause_deliveries`] began with the same `until_ns`.
-    #[doc(hidden)]
     pub fn resume_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
         if let Some(consumer) = self.local_mut(id).filter(|c| c.hold_until == until_ns) {
             consumer.hold_until = 0;

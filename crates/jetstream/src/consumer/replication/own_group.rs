@@ -35,7 +35,6 @@ pub(crate) fn own_group_size(config: &ConsumerConfig, stream: &StreamConfig) -> 
 
 /// A consumer's own raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConsumerGroup {
     /// Random id, unique among the stream's current groups.
     pub token: u32,

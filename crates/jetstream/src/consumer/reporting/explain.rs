@@ -14,7 +14,6 @@ const REFUSAL_SHOWN_NS: u64 = 60_000_000_000;
 
 /// A reason why a consumer delivers nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reason {
     /// Stable name for programs.
     pub name: &'static str,

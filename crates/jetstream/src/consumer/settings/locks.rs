@@ -184,7 +184,6 @@ impl Consumer {
 impl Consumers {
     /// Ends the block by the dead letter of `seq`, or else all blocks. Returns their number. A dead letter that its target
     /// has not stored yet keeps its key.
-    #[doc(hidden)]
     pub fn unblock(&mut self, id: u32, seq: Option<u64>, now: Now) -> u64 {
         let Some(consumer) = self.local_mut(id) else {
             return 0;

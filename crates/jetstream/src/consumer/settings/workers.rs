@@ -345,7 +345,6 @@ impl Consumer {
 impl Consumers {
     /// Handles the payload of a notice that the pulls of some workers are revoked. The status makes their clients pull again,
     /// which is checked against the current grants.
-    #[doc(hidden)]
     pub fn on_pulls_revoked(&mut self, id: u32, now: Now, notice: &[u8], fx: &mut dyn Effects) {
         let workers: BTreeSet<u64> = notice
             .as_chunks()
@@ -366,7 +365,6 @@ impl Consumers {
     }
 
     /// Handles the payload of a notice that the connection of some workers has closed.
-    #[doc(hidden)]
     pub fn on_workers_left(&mut self, id: u32, now: Now, notice: &[u8]) {
         if let Some(consumer) = self.local_mut(id) {
             for worker in notice.as_chunks().0 {

@@ -30,7 +30,6 @@ const STEPS_MAX: u64 = 100_000;
 
 /// What the response to a [`Fill`] waits for.
 #[derive(Debug, PartialEq)]
-#[doc(hidden)]
 pub enum FillWait {
     /// The request has changed nothing that is logged.
     Nothing,
@@ -97,7 +96,6 @@ impl StreamGroup {
     /// # Errors
     /// The stream is not incoming, has another last sequence or has no room, or the request is invalid. The messages
     /// before a refused one are stored.
-    #[doc(hidden)]
     pub fn fill(&mut self, mut fill: Fill, max_payload: usize, now: Now) -> Result<FillWait, ApiError> {
         if !self.stream.is_incoming {
             return Err(invalid("the stream is not incoming"));
@@ -263,7 +261,6 @@ impl StreamGroup {
     ///
     /// # Errors
     /// One of them is offloaded, and is being fetched.
-    #[doc(hidden)]
     pub fn digest_of(&self, span: &Span) -> Result<Base64, ApiError> {
         let (mut digest, mut count, mut bytes) = (Digest::default(), 0_usize, 0_usize);
         let scanned = self

@@ -39,7 +39,6 @@ fn invalid_archive() -> ApiError {
 ///
 /// # Errors
 /// The message at which to continue is being fetched. The earlier ones are packed.
-#[doc(hidden)]
 pub fn try_pack_messages(
     snapshot: &Snapshot,
     packer: &mut Packer,

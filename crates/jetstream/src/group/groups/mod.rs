@@ -47,7 +47,6 @@ pub struct GroupKey {
 
 /// A consumer with its own raft group.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct GroupedConsumer<'a> {
     /// Identifies the group.
     pub key: GroupKey,
@@ -61,7 +60,6 @@ pub struct GroupedConsumer<'a> {
 
 /// A raft event from this server's member of a consumer's group.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum GroupEvent<'a> {
     /// An entry was committed.
     Committed {
@@ -87,7 +85,6 @@ pub enum GroupEvent<'a> {
 
 /// An action for the driver of the consumers' groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GroupAction {
     /// Propose an entry.
     Propose {

@@ -5,7 +5,6 @@ mod fields;
 mod origins;
 mod subjects;
 pub(crate) mod texts;
-#[doc(hidden)]
 pub mod tier;
 mod update;
 
@@ -32,12 +31,10 @@ pub trait Streams: Sync {
     /// The configurations of all streams.
     fn all(&self) -> Vec<&StreamConfig>;
     /// The tier settings of a stream with `config` in this account, including those from policies.
-    #[doc(hidden)]
     fn tier_settings(&self, config: &StreamConfig) -> TierSettings {
         TierSettings::effective(config, "", &[], &TierSettings::default())
     }
     /// The part of its `max_bytes` that such a stream reserves.
-    #[doc(hidden)]
     fn reserved_bytes(&self, config: &StreamConfig) -> i64 {
         match config.max_bytes {
             max_bytes @ 1.. => tier::reserved_bytes(max_bytes, &self.tier_settings(config)),
@@ -188,7 +185,6 @@ pub fn check_create(name: &str, request: &StreamRequest, context: &Context<'_>) 
 ///
 /// # Errors
 /// The first refusal, in nats-server's order.
-#[doc(hidden)]
 pub fn check_create_with(
     name: &str,
     request: &StreamRequest,

@@ -96,7 +96,6 @@ pub(crate) fn check_origin(source: &StreamSource, is_mirror: bool) -> Result<(),
 ///
 /// # Errors
 /// The first text that cannot be routed.
-#[doc(hidden)]
 pub fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     check_each_length(stream_texts(config))?;
     origins(config).try_for_each(|(origin, is_mirror)| check_origin(origin, is_mirror))

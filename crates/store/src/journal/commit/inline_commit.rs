@@ -101,7 +101,6 @@ impl fmt::Debug for InlineWriter {
 
 impl InlineWriter {
     /// Number of queued messages and commands that wait for a sync; 0 while the journal thread is in charge.
-    #[doc(hidden)]
     #[must_use]
     pub fn waiters(&self) -> u64 {
         let Some(shared) = self.shared.upgrade() else {

@@ -4,7 +4,6 @@ use super::submit;
 use crate::ids::LogIndex;
 use crate::member::{DamagedRun, LogId, LogRecord, MemberLog};
 
-#[doc(hidden)]
 impl MemberLog {
     /// Whether the last vote is known to have survived the [damage](Self::damage).
     #[must_use]

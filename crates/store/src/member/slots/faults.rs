@@ -28,9 +28,10 @@ pub(super) enum Fault {
 
 /// Consecutive entries that a log needs from another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DamagedRun {
+    /// Index of the first entry.
     pub first: LogIndex,
+    /// Index of the last entry.
     pub last: LogIndex,
     /// An entry of the log at or after `last`, which identifies them.
     pub anchor: LogId,

@@ -265,7 +265,6 @@ impl ConsumerGroups {
                 }
                 GroupAction::Report(summary) => send_summary(cx, &summary),
                 GroupAction::Transfer { key, to } => self.transfer(cx, key, to),
-                _ => {}
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::worker::Pool;
 const LOCK: &str = "~lock";
 const TEMPORARY: &str = "~tmp";
 const THREADS: usize = 4;
-/// Long enough for a disk to spin up. Each megabyte adds a second.
+/// Timeout of a file operation, long enough for a disk to spin up. Each megabyte adds a second.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -85,9 +85,9 @@ impl Folder {
         )))
     }
 
-    /// Closes the objects to other users, if an earlier version has left them open.
+    /// Removes other users' access to the objects, which an earlier version may have granted.
     pub(crate) async fn close_to_others(&self) {
-        // A folder that cannot be reached fails its requests, which reports it.
+        // An unreachable folder is reported by its next request.
         let _unreachable = self.run(0, close_to_others).await;
     }
 
@@ -188,7 +188,8 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.path())
 }
 
-/// Whether an entry of the root is the tier's, as an account with `<stream>/<id>` is, and not an operator's.
+/// Whether an entry of the root belongs to the tier: its lock, its temporary folder, or an account's folder, which contains
+/// `<stream>/<id>`.
 fn is_own(path: &Path) -> bool {
     let is_id = |folder: PathBuf| {
         let name = folder.file_name().unwrap_or_default().as_encoded_bytes();
@@ -199,7 +200,7 @@ fn is_own(path: &Path) -> bool {
         || entries(path).any(|stream| entries(&stream).any(is_id))
 }
 
-/// The root keeps its mode if it is a link or holds anything else.
+/// Restricts the tier's entries to their owner. The root keeps its mode if it is a symbolic link or contains other entries.
 fn close_to_others(root: &Path) -> io::Result<()> {
     let (own, others): (Vec<_>, Vec<_>) = entries(root).partition(|path| is_own(path));
     if !own.is_empty() && others.is_empty() && !root.is_symlink() {
@@ -278,7 +279,7 @@ fn create_temporary(root: &Path) -> io::Result<(File, PathBuf)> {
     Ok((file, path))
 }
 
-/// Returns whether the condition held.
+/// Renames `temporary` to `path` under the root's lock, if `condition` holds. Returns whether it did.
 fn rename_if(root: &Path, temporary: &Path, path: &Path, condition: &Condition) -> io::Result<bool> {
     let _lock = lock(root)?;
     let holds = match condition {

@@ -28,25 +28,27 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::time::{Instant, timeout_at};
 
-/// Far above the largest piece or head.
+/// Maximum size of an object that is read, far above the largest piece or head.
 pub(crate) const OBJECT_BYTES_MAX: usize = 512 << 20;
 /// How long a read may go without progress.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for other requests, and for every third read in a row that times out, so that a slow service is still usable.
+/// How long other requests may go without progress. Also used for every third read in a series of timeouts, so that a slow
+/// service is still usable.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(6);
-/// An upload's progress shows only when the socket takes more. Its buffer can hold this much,
+/// Assumed size of a socket's send buffer. An upload shows no progress while that buffer drains, so its timeout is
+/// extended.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// which is given the time to drain at this many bytes per second. The buffer of a slower link is smaller.
+/// Assumed rate at which the send buffer drains, bytes per second. A slower link has a smaller buffer.
 const DRAIN_RATE: usize = 256 << 10;
 /// Bytes per second below which a transfer is given up, after [`GRACE`].
 const RATE_MIN: usize = 8 << 10;
 const GRACE: Duration = Duration::from_secs(60);
-/// hyper buffers a number of chunks, whatever their size.
+/// Size of an upload's chunks. hyper buffers a fixed number of them, so small ones make the progress visible.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Shorter than the 20 s after which AWS closes an idle connection.
+/// How long an idle connection is kept; less than the 20 s after which AWS closes it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The outcome of a failed request, on its way through `object_store`.
+/// The cause of a failed request, which `object_store` passes back as the source of its own error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
     Bucket(BucketError),
@@ -111,7 +113,7 @@ impl HttpService for Transport {
             .is_some_and(|query| query.contains("list-type="));
         let failure =
             match self.exchange(request).await {
-                // The parser would take any page for an empty listing.
+                // The parser of `object_store` would take any other page, such as a proxy's, for an empty listing.
                 Ok(response)
                     if response.status().is_success() && is_listing && !is_s3_listing(response.body()) =>
                 {
@@ -366,7 +368,7 @@ fn is_temporary(status: StatusCode, code: &str) -> bool {
         )
 }
 
-/// The bytes that a request has moved.
+/// Tracks the bytes that a request has sent and received, to detect a stalled transfer.
 struct Progress {
     started: Instant,
     latest: Mutex<(Instant, usize)>,

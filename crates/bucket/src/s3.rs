@@ -14,7 +14,7 @@ use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, R
 
 use crate::http::{Failure, Purpose, Transport, causes};
 
-/// For all pages of a listing together.
+/// Timeout for all pages of a listing together.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl S3 {
             builder = builder.with_endpoint(endpoint).with_allow_http(true);
         }
         if options.credentials_from_environment {
-            // A separate store, so that the variables decide nothing but the credentials.
+            // Build a separate store for the credentials, so that environment variables cannot change any other setting.
             let chain = common(AmazonS3Builder::from_env(), Purpose::Credentials).build()?;
             return builder.with_credentials(Arc::clone(chain.credentials())).build();
         }
@@ -133,7 +133,7 @@ impl S3 {
             .map_err(bucket_error)
         {
             Ok(written) => Ok(Version(written.e_tag.unwrap_or_default())),
-            // The answer of AWS to `If-Match` on a missing object.
+            // AWS answers `If-Match` on a missing object with 404.
             Err(BucketError::NotFound) => Err(BucketError::Conflict),
             Err(error) => Err(error),
         }

@@ -21,7 +21,7 @@ use crate::s3::S3;
 pub struct Tiers {
     cache_dir: PathBuf,
     cache: OnceLock<Arc<Cache>>,
-    /// Also the removed tiers, since streams keep theirs, and a later reload may bring one back.
+    /// Includes removed tiers, since streams still refer to them and a later reload may configure them again.
     tiers: Mutex<BTreeMap<String, Arc<Tier>>>,
 }
 
@@ -78,7 +78,7 @@ pub struct RequestCounts {
     pub puts: u64,
     pub deletes: u64,
     pub lists: u64,
-    /// Requests that were refused or unanswered. A missing object or a conflict is an answer.
+    /// Requests that were refused or unanswered. A missing object and a failed precondition do not count.
     pub failures: u64,
     pub bytes_up: u64,
     pub bytes_down: u64,
@@ -90,7 +90,7 @@ pub struct RequestCounts {
 enum Backend {
     S3(S3),
     Folder(Folder),
-    /// Why no request can be made.
+    /// No backend, for this reason. Every request fails with it.
     None(String),
 }
 
@@ -101,13 +101,14 @@ struct Connection {
     is_removed: bool,
     backend: Backend,
     counts: Arc<Mutex<RequestCounts>>,
-    /// The end and result of the latest probe.
+    /// When the latest probe ended, and its result.
     probed: tokio::sync::Mutex<Option<(Instant, Result<(), BucketError>)>>,
 }
 
 /// One tier. It stays the same object across reloads.
 ///
-/// Reading a range returns the part of it that the object has, and a version that is of no use for conditions.
+/// A range that extends beyond an object's end is cut short. The version returned with a range cannot be used as a
+/// precondition.
 #[derive(Debug)]
 pub struct Tier {
     name: String,
@@ -235,7 +236,8 @@ impl Bucket for Tier {
     }
 }
 
-/// Keys come from heads in the bucket too, and must not lead out of the tier.
+/// Refuses a key that could lead out of the tier's prefix. Keys are untrusted, since they also come from heads in the
+/// bucket.
 fn check_key(key: &str) -> Result<(), BucketError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"$-_.=".contains(&byte);
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && name.bytes().all(is_plain);

@@ -56,7 +56,8 @@ impl Drop for AbortOnDrop {
 }
 
 impl Worker {
-    /// Starts `task`, and the thread if need be. Returns `None` after [`Self::stop`], or if there is no thread to be had.
+    /// Spawns `task`, and starts the thread if necessary. Returns `None` after [`Self::stop`], or if the thread cannot be
+    /// started.
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -97,14 +98,14 @@ impl Pool {
         Self(Arc::new(Semaphore::new(threads)))
     }
 
-    /// Must be called on the worker.
+    /// Runs `work` once a thread of the pool is free. Must be called on the worker.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BucketError> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
         let work = move || {
-            // Work that its caller has abandoned still occupies its thread.
+            // The closure owns the permit, since work whose caller has stopped waiting still occupies its thread.
             let _permit = permit;
             work()
         };

@@ -26,7 +26,7 @@ use crate::JetStream;
 use crate::stream::Stream;
 use crate::stream::task::tiering::TierRequest;
 
-/// Pieces that one queue has in memory at a time, each of up to 24 MiB.
+/// Maximum number of pieces that each queue of [`Turns`] holds in memory, each of up to 24 MiB.
 const TURNS: usize = 4;
 /// How long a request to drop lost messages waits for the result.
 const DROP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -86,7 +86,8 @@ impl Turns {
     }
 }
 
-/// Wakes the tier tasks if a storage limit has refused a message. An idle stream may hold more than its local limit.
+/// Wakes the tier tasks if a storage limit has refused a message. Idle streams may hold more than their local limit, and
+/// can offload the excess.
 pub(crate) fn make_room(jetstream: &JetStream) {
     if jetstream.needs_room.swap(false, Ordering::Relaxed)
         && !jetstream.host.broker.config.load().tiers.is_empty()
@@ -107,7 +108,7 @@ pub(crate) struct TierLink {
     pub(crate) shared: Shared,
     /// Wakes the tier task.
     pub(crate) changes: watch::Sender<()>,
-    /// As of the end of the stream's last round.
+    /// The manifest as of the end of the stream task's last round.
     pub(crate) manifest: Mutex<Option<Arc<Manifest>>>,
     pub(crate) reader: Mutex<Option<Arc<ColdReader>>>,
     /// Bytes of the stream's messages that are not on this disk.

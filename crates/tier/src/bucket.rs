@@ -8,7 +8,7 @@ use bytes::Bytes;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version(pub String);
 
-/// When a write may take effect.
+/// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     Always,
@@ -21,10 +21,10 @@ pub enum BucketError {
     /// The bucket works, and has no such object.
     #[error("the object is missing")]
     NotFound,
-    /// The condition does not hold. An earlier attempt of the same write may be the cause.
+    /// The write's precondition failed. An earlier attempt of the same write may have changed the object.
     #[error("the object has changed")]
     Conflict,
-    /// The bucket refuses the request, and will until its settings or ours change.
+    /// The bucket refuses the request. A retry cannot succeed until its configuration or the server's changes.
     #[error("{0}")]
     Refused(String),
     /// The outcome is unknown. A write may still take effect later.
@@ -32,10 +32,10 @@ pub enum BucketError {
     Unavailable(String),
 }
 
-/// Beginnings of the texts about a stream's own objects, which name no location.
+/// Prefixes of the error messages about a stream's own objects. These reveal no location, so users may see them.
 const ABOUT_OBJECTS: [&str; 4] = ["the piece ", "no piece has ", "the stream ", "the tier \""];
 
-/// Phrases in the texts of a bucket's failures, and the kind of failure that each stands for.
+/// Phrases in a bucket's error messages, each with the description that users get instead.
 const KINDS: [(&str, &str); 17] = [
     (
         "missing or empty",
@@ -71,8 +71,8 @@ const KINDS: [(&str, &str); 17] = [
     ("does not answer", "the bucket does not answer in time"),
 ];
 
-/// The kind of failure that `text` describes, without the bucket's name, endpoint or path. Errors of libraries can have
-/// those anywhere, so nothing of an unknown text is passed on.
+/// Describes the error `text` without the bucket's name, endpoint or path. A library's error can contain those anywhere, so
+/// an unknown error gets a generic description.
 #[must_use]
 pub fn without_location(text: &str) -> String {
     if ABOUT_OBJECTS.iter().any(|start| text.starts_with(start)) {
@@ -83,7 +83,7 @@ pub fn without_location(text: &str) -> String {
     format!("{kind}; the server's log has the details")
 }
 
-/// The names directly in a folder, without the folder's own.
+/// The direct children of a folder, named relative to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
     pub folders: Vec<String>,

@@ -7,7 +7,7 @@ use crate::head::{self, Head};
 use crate::manifest::{Manifest, Phase, Writer};
 use crate::{Error, names};
 
-/// Deletions at a time.
+/// Maximum number of concurrent delete requests.
 const REQUESTS: usize = 8;
 
 /// Deletes the objects with these `names`.
@@ -73,7 +73,7 @@ impl Remains {
     }
 }
 
-/// Whether `found`, from a head, is one of a log's `writers`, and has saved nothing that this log lacks.
+/// Whether the writer `found` in a head is among a manifest's `writers`, and has saved no revision that the manifest lacks.
 pub(crate) fn is_known(writers: &[Writer], found: Writer) -> bool {
     let is_last = |writer: &Writer| writers.last() == Some(writer);
     writers.iter().any(|writer| {

@@ -16,7 +16,7 @@ const MAGIC: &[u8; 8] = b"NJHEAD01";
 /// Requests at a time while a tier is listed.
 const LISTING_REQUESTS: usize = 16;
 
-/// What can be read without the key.
+/// A head's object. Everything but `content` can be read without the key.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Head {
     #[prost(string, tag = "1")]
@@ -25,7 +25,7 @@ pub struct Head {
     pub stream: String,
     #[prost(message, required, tag = "3")]
     pub writer: Writer,
-    /// Random, so that no two writes have the same content, and so the same version.
+    /// Random, so that every write changes the object's content and therefore its version.
     #[prost(fixed64, tag = "4")]
     pub nonce: u64,
     /// A deleted stream keeps its head, which fences its last writer.
@@ -217,7 +217,7 @@ pub(crate) async fn read_restorable(bucket: &impl Bucket, folder: &str) -> Resul
     head.filter(Head::is_restorable).ok_or(Error::NoHead)
 }
 
-/// The folders in each of `parents`, or only those for `name`.
+/// The subfolders of all `parents`, or only those called `name`.
 async fn children(
     bucket: &impl Bucket,
     parents: Vec<String>,

@@ -43,7 +43,7 @@ pub struct Tier<B> {
     pub is_read_only: bool,
 }
 
-/// Counts what a replica has applied, besides the entries of its tier.
+/// Counts the log entries that a replica has applied, except changes of the manifest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Applied {
     pub entries: u64,
@@ -51,7 +51,7 @@ pub struct Applied {
     pub bytes: u64,
 }
 
-/// A stream at one log index.
+/// A snapshot of a stream's messages and state at one log index.
 #[derive(Debug)]
 pub struct Pinned {
     pub messages: Snapshot,
@@ -59,7 +59,7 @@ pub struct Pinned {
     pub manifest: Arc<Manifest>,
     pub applied: Applied,
     pub time_ns: i64,
-    /// The id of its last message.
+    /// The `Nats-Msg-Id` of the last message.
     pub last_id: Vec<u8>,
     pub compresses: bool,
     /// Whether other replicas may repair a damaged message.
@@ -80,19 +80,20 @@ pub trait Stream {
     fn awaiting_repair(&self) -> Vec<Seq>;
     /// Records that the intact piece for these damaged messages cannot repair them.
     fn give_up_repair(&mut self, seqs: &[Seq]);
-    /// Pins the stream, if it has a manifest and this replica leads.
+    /// Takes a snapshot of the stream. Returns `None` without a manifest, or on a follower.
     fn pin(&mut self, now: Now) -> Option<Pinned>;
     /// Proposes the removal of messages.
     fn remove(&mut self, runs: &[Range<Seq>]);
     /// The last sequence, if this replica leads and has nothing in flight.
     fn settled_seq(&self) -> Option<Seq>;
-    /// Proposes leading ones of the restored `messages`, which follow sequence `after`. Returns their number, which is 0
-    /// while the log is busy.
+    /// Proposes a prefix of the restored `messages`, which follow sequence `after`. Returns its length, which is 0 while
+    /// the log is busy.
     ///
     /// # Errors
     /// An earlier message was not stored, or there is no room.
     fn append(&mut self, after: Seq, messages: &[Message]) -> Result<usize, Error>;
-    /// Proposes what the stream lacks of `state`, after its messages. Returns whether it has everything.
+    /// Proposes the last sequence and the consumers of `state`, once all messages are restored. Returns whether they are
+    /// applied.
     ///
     /// # Errors
     /// The state is invalid.
@@ -113,7 +114,7 @@ pub trait Host: Send + Sync {
     /// Looks up a tier.
     ///
     /// # Errors
-    /// This server lacks it, or the account may not use it.
+    /// The tier is not configured on this server, or the account may not use it.
     fn tier(&self, name: &str) -> Result<Tier<Self::Bucket>, Error>;
     /// Checks that the tier's bucket has conditional writes.
     fn check_bucket(&self, tier: &str) -> impl Future<Output = Result<(), Error>> + Send;
@@ -121,34 +122,35 @@ pub trait Host: Send + Sync {
     fn check_quota(&self, tier: &str, bytes: u64) -> impl Future<Output = Result<(), Error>> + Send;
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
-    /// Resolves once something that the rules look at has changed since this call, even if it is polled later.
+    /// Resolves once the replica's state or the server's settings have changed since this call, even if it is polled later.
     fn changed(&self) -> impl Future<Output = ()> + Send;
-    /// Waits for a turn to hold a piece in memory, until the result is dropped. Each tier has a queue, so that one outage
-    /// delays no other tier. Restores, whose turns are long, share the queue `None`.
+    /// Waits for a permit to hold one piece in memory. Each tier has its own queue, so that an outage delays no other tier.
+    /// Restores hold their permits for long, so they share the separate queue `None`.
     fn turn(&self, tier: Option<&str>) -> impl Future<Output = impl Send> + Send;
     /// Runs `work`, which takes long, without delaying other tasks.
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T;
 
-    /// Runs `work` on the replica. Returns `None` if that is stopped, or is installing a snapshot.
+    /// Runs `work` in the replica's task. Returns `None` if the replica is stopped, or is installing a snapshot.
     fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut dyn Stream, Now) -> T + Send + 'static,
     ) -> impl Future<Output = Option<T>> + Send;
-    /// Proposes an entry. Returns `true` once it is applied and not void, and `false` if that is not known to happen.
+    /// Proposes an entry. Returns `true` once it has taken effect, and `false` if it is void or its outcome is unknown.
     fn commit(&self, entry: Entry) -> impl Future<Output = bool> + Send;
     /// Whether [`Shared::is_local`] holds on all other replicas.
     fn are_peers_local(&self) -> impl Future<Output = bool> + Send;
-    /// Durably records what to delete if the stream is deleted, before the manifest's last writer begins.
+    /// Durably records which objects to delete with the stream. Called before the manifest's current writer first writes to
+    /// the bucket.
     fn record_writer(&self, manifest: &Arc<Manifest>) -> impl Future<Output = Result<(), Error>> + Send;
     /// Caches the verified table of a piece for cold reads.
     fn keep_table(&self, piece: &Piece, table: Bytes);
     /// Takes the names of pieces that cold reads have found missing or corrupt.
     fn take_suspects(&self) -> Vec<String>;
-    /// Logs that steps have begun to fail, or with `None` that they work again.
+    /// Logs the first failure of a series, or with `None` the recovery.
     fn log_failure(&self, _error: Option<&Error>) {}
 }
 
-/// Commits `change` as the writer with this `token`, or with 0 as none, and returns the new manifest.
+/// Commits `change` for the writer with this `token`, or for no writer if it is 0. Returns the new manifest.
 pub(crate) async fn commit(host: &impl Host, token: u64, change: Change) -> Result<Arc<Manifest>, Error> {
     let change = Some(change);
     if !host.commit(Entry { token, change }).await {
@@ -174,14 +176,14 @@ pub(crate) struct Progress {
     pub(crate) unsaved_since: Option<u64>,
     /// Number of messages that are neither in the bucket nor on this disk.
     pub(crate) lost: u64,
-    /// Requests to drop them so far, and how many of those are handled.
+    /// Numbers of requests to drop lost messages: received, and handled.
     pub(crate) drops: (u64, u64),
     /// Names of pieces that may be missing or corrupt.
     pub(crate) suspects: BTreeSet<String>,
     pub(crate) has_new_suspects: bool,
-    /// Wakes the leader's loop for those.
+    /// Wakes the leader's loop when there are new suspects.
     pub(crate) leader: Option<Waker>,
-    /// The latest uploads, by their random numbers, with their monotonic times.
+    /// This server's latest uploads: each piece's [`Piece::random`], and the monotonic time of its upload.
     pub(crate) uploads: VecDeque<(u64, u64)>,
     pub(crate) is_local: bool,
 }
@@ -193,7 +195,8 @@ impl Shared {
         self.0.lock().is_local
     }
 
-    /// Asks the leader to give up what is lost. The caller must wake it, and may poll [`Self::has_dropped`].
+    /// Asks the leader's loop to drop the lost messages, and returns the request's number for [`Self::has_dropped`]. The
+    /// caller must wake the loop.
     #[must_use]
     pub fn drop_lost(&self) -> u64 {
         let drops = &mut self.0.lock().drops;
@@ -201,7 +204,7 @@ impl Shared {
         drops.0
     }
 
-    /// Whether the request that returned `request` is handled.
+    /// Whether the [`Self::drop_lost`] request with this number is handled.
     #[must_use]
     pub fn has_dropped(&self, request: u64) -> bool {
         self.0.lock().drops.1 >= request

@@ -78,7 +78,7 @@ impl Keys {
             .ok_or(WrongKey)
     }
 
-    /// What must replace `wrapped` for the current key to open it, if anything. A stream without a key gets one.
+    /// Returns a new wrapped key if `wrapped` does not open with the tier's current key. A stream without a key gets one.
     pub(crate) fn rewrap(
         &self,
         wrapped: &[u8],
@@ -103,7 +103,8 @@ impl Keys {
     }
 }
 
-/// Protects the units of one object, with a tag or a checksum that also covers the object's name and the unit's offset.
+/// Encrypts or checksums the units of one object, such as its blocks. The tag or checksum also covers the object's name and
+/// the unit's offset.
 pub(crate) enum Sealer {
     Encrypted(Box<Aes256Gcm>),
     Plain(crc32fast::Hasher),

@@ -1,4 +1,5 @@
-//! What a stream's leader does: it follows the stream's settings, and decides when to save, collect garbage and sweep.
+//! The leader's loop: it applies the stream's tier settings to the manifest, and decides when to save, delete garbage and
+//! look for orphaned objects.
 
 mod losses;
 mod plan;
@@ -40,12 +41,12 @@ struct View {
     name: String,
     manifest: Option<Arc<Manifest>>,
     wanted: TierSettings,
-    /// The marker of a stream that is being restored.
+    /// For a stream that is being restored, its [marker](restore::marker): the id and the tier to restore from.
     restoring: Option<String>,
     is_incoming: bool,
     applied: Applied,
     is_short_of_room: bool,
-    /// Whether it has offloaded messages, but no manifest.
+    /// Whether the stream has offloaded messages, but no manifest.
     has_lost_manifest: bool,
 }
 
@@ -115,7 +116,8 @@ fn adjustment(host: &impl Host, view: &View) -> Result<Option<Change>, Error> {
 }
 
 impl Leader {
-    /// Deletes the objects of a retired manifest, unless the operator `gives_up` on them, and then the manifest.
+    /// Deletes the objects of a retired manifest, and then drops the manifest. With `gives_up`, the objects stay in the
+    /// bucket.
     async fn retire(
         &mut self,
         host: &impl Host,
@@ -130,12 +132,13 @@ impl Leader {
             let at_ns = *self
                 .retire_at_ns
                 .insert(known.unwrap_or_else(|| session::quiet_at_ns(host, &tier)));
-            // No sweep follows, so a piece that arrives after the listing would stay for good.
+            // Wait for uploads with an unknown outcome: the folder is listed only once, so a later piece would never be
+            // deleted.
             let wait = Duration::from_nanos(at_ns.saturating_sub(host.now().mono_ns));
             if !wait.is_zero() && !seeded::has("tier-retired-early") {
                 return Ok(wait);
             }
-            // Dropping the manifest now would orphan the objects in the right bucket.
+            // If the tier's URL is wrong, dropping the manifest would orphan the objects in the real bucket.
             if !tier.is_read_only && session::is_wrong_folder(&tier, manifest).await? {
                 return Err(Error::WrongFolder);
             }
@@ -150,7 +153,7 @@ impl Leader {
             .ok_or(Error::Interrupted)
     }
 
-    /// `gives_up` is set for the step after a request to drop what is lost.
+    /// Runs one step on the leader. `gives_up` is set if the operator has just asked to drop the lost messages.
     async fn lead(&mut self, host: &impl Host, view: &View, gives_up: bool) -> Result<Duration, Error> {
         let phase = view.manifest.as_ref().map(|manifest| manifest.phase());
         if view.is_incoming {
@@ -188,7 +191,8 @@ impl Leader {
         }
         let tier = host.tier(&manifest.tier)?;
         let may_write = manifest.fenced.is_empty() && !tier.is_read_only;
-        // Once its lost pieces are back, an idle stream needs another round for what the last one has skipped.
+        // If the last round skipped a broken piece that has since been restored, another round is due even on an idle
+        // stream.
         let is_complete = |session: &&Session| !session.has_skipped || self.losses.error().is_some();
         let saved = self
             .session
@@ -274,7 +278,8 @@ impl<H: Host> Steps<H> for Leader {
             None => Ok(IDLE),
         };
         if outcome == Err(Error::Interrupted) {
-            // The outcome of a proposal is unknown. A new writer makes it void, or follows it.
+            // The outcome of a proposal is unknown. Committing a new writer settles it: the proposal is applied before
+            // that, or is void.
             self.session = None;
         }
         let mut progress = host.shared().0.lock();

@@ -34,7 +34,7 @@ pub use manifest::{
 pub use names::folder;
 pub use piece::{Builder, Piece, Table};
 
-/// Why a step has failed. It is tried again later.
+/// Why a step of a replica's loop has failed. The loop retries it after a delay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -73,16 +73,17 @@ impl Error {
 
 /// Delays before a failed step is tried again; the last one repeats.
 const RETRY_DELAYS_MS: [u64; 5] = [100, 250, 500, 1000, 2000];
-/// Minimum time between two steps, so that a busy stream does not wake them for each entry.
+/// Minimum time between two steps, so that a busy stream does not cause a step for each entry.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// If the storage limits leave less room than this, a stream that offloads is saved at once, and offloads more.
 const ROOM_BYTES_MIN: u64 = 8 << 20;
-/// How long a loop waits if only a change can give it work.
+/// The wait of a loop that has no timed work, and only needs to wake up for a change.
 const IDLE: Duration = Duration::from_secs(24 * 3600);
 
-/// One of a replica's two loops. Each step derives its work from the replica's state.
+/// One of a replica's two loops: the leader's, which saves, and the local one, which offloads, downloads and repairs. Each
+/// step derives its work from the replica's state.
 trait Steps<H>: Send {
-    /// Returns how long to wait unless something changes.
+    /// Does the work that is due. Returns the time until the next step, which a change of the replica cuts short.
     fn step(&mut self, host: &H) -> impl Future<Output = Result<Duration, Error>> + Send;
     fn error(progress: &mut host::Progress) -> &mut Option<String>;
     /// Ready once the other loop has found work for this one.

@@ -1,5 +1,4 @@
-//! What every replica does by itself: it offloads saved messages, downloads them again, and repairs damaged ones from the
-//! bucket.
+//! The loop of every replica: it offloads saved messages, downloads them again, and repairs damaged ones from the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::{Error, IDLE, ROOM_BYTES_MIN, Steps};
 
 /// Interval of the checks whether the store has written what was downloaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// For this long, its own upload proves that a server can reach a piece.
+/// For this long after uploading a piece, a server may offload its messages without reading its table first.
 const FRESH_UPLOAD_NS: u64 = 10_000_000_000;
 /// Most pieces that one step verifies before it offloads them.
 const VERIFIED_MAX: usize = 16;
@@ -27,13 +26,13 @@ const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Local {
-    /// The folder that the other fields are about.
+    /// The stream's folder in the bucket when `verified` was set.
     folder: String,
     /// This server has read the tables of the pieces before this sequence.
     verified: Seq,
     /// The damaged messages whose pieces were downloaded recently.
     attempted: BTreeSet<Seq>,
-    /// When those are tried again, monotonic.
+    /// When the repair of `attempted` is retried, monotonic.
     retry_at_ns: u64,
 }
 
@@ -42,15 +41,16 @@ struct View {
     manifest: Arc<Manifest>,
     first_local: Seq,
     first_stub: Option<Seq>,
-    /// The saved messages before it are beyond a local limit.
+    /// Messages before this sequence are saved and exceed a local limit, so they may be offloaded.
     boundary: Seq,
     damaged: Vec<Seq>,
     is_restoring: bool,
     awaits_checkpoint: bool,
 }
 
-/// The store offloads a part of a segment only if that is at least half of it, and so may keep more than the `limit`. When
-/// storage is short, the boundary moves on until even that stays within the limit.
+/// The sequence before which messages exceed the byte `limit`. The store offloads part of a segment only if that is at
+/// least half of it, so it may keep more than the limit. When storage is short, the boundary is advanced to make up for
+/// that.
 fn boundary_by_bytes(store: &dyn MsgStore, limit: u64, is_short_of_room: bool) -> Seq {
     let boundary = store.start_of_newest(limit);
     if is_short_of_room && boundary > store.first_local() {
@@ -97,7 +97,7 @@ pub(crate) fn suspect(host: &impl Host, piece: &Piece) -> Error {
     Error::Other(format!("the object {name} is missing or corrupt"))
 }
 
-/// The intact messages of a piece.
+/// Downloads a piece, and returns its intact messages. A missing piece has none.
 pub(crate) async fn download<H: Host>(
     host: &H,
     tier: &Tier<H::Bucket>,
@@ -112,8 +112,8 @@ pub(crate) async fn download<H: Host>(
     }
 }
 
-/// Puts the messages of `piece` in place of stubs and damaged messages. Returns their sequences, and whether the store
-/// can take them all.
+/// Downloads `piece`, and replaces stubs and damaged messages with its messages. Returns their sequences, and whether the
+/// store accepted all of them.
 async fn bring_back(host: &impl Host, manifest: &Manifest, piece: &Piece) -> Result<(Vec<Seq>, bool), Error> {
     let (tier, _turn) = (host.tier(&manifest.tier)?, host.turn(Some(&manifest.tier)).await);
     let messages = download(host, &tier, manifest, piece).await?;
@@ -121,7 +121,7 @@ async fn bring_back(host: &impl Host, manifest: &Manifest, piece: &Piece) -> Res
     let copies: Vec<Batch> = host.compute(|| messages.iter().filter_map(batch).collect());
     let folder = manifest.folder.clone();
     let restore = move |stream: &mut dyn Stream, _| {
-        // A snapshot from a peer may have brought another history.
+        // A snapshot from a peer may have replaced the manifest during the download.
         stream.manifest().is_none_or(|manifest| manifest.folder != folder) || stream.store().restore(&copies)
     };
     let are_taken = host.with(restore).await.ok_or(Error::Interrupted)?;
@@ -173,7 +173,7 @@ impl Local {
             }
             self.verified = piece.seqs().end;
         }
-        // Stubs from a restore or a peer are packed too.
+        // Never below `first_local`, so that the store also packs the stubs that came from a restore or a peer.
         let (before, folder) = (
             boundary.min(self.verified).max(view.first_local),
             manifest.folder.clone(),
@@ -228,11 +228,12 @@ impl Local {
         self.attempted.extend(&seqs);
         self.retry_at_ns = host.now().after(REPAIR_RETRY_DELAY);
         if !piece.is_complete(&found) {
-            // The leader reports the loss. The other pieces must get their turn meanwhile.
+            // The leader's loop reports the loss. Not an error here, so that the other pieces are still repaired.
             let _reported = suspect(host, piece);
             return Ok(true);
         }
-        // The piece lacks those that were damaged before they were saved. The store has no slot for those lost in the journal.
+        // Give up on messages that the piece cannot repair: those damaged before they were saved, and those lost in the
+        // journal, for which the store has no slot.
         seqs.retain(|seq| !are_taken || found.binary_search(seq).is_err());
         let give_up = move |stream: &mut dyn Stream, _| stream.give_up_repair(&seqs);
         host.with(give_up).await.map(|()| true).ok_or(Error::Interrupted)

@@ -1,4 +1,5 @@
-//! What a stream's log says is in the bucket. Applying an [`Entry`] is deterministic, and never needs the bucket.
+//! The manifest: the replicated record of a stream's objects in the bucket. Applying an [`Entry`] is deterministic, and
+//! never needs the bucket.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::piece::Piece;
 
 /// Number of earlier writers that are remembered once a later one has saved.
 const WRITERS_KEPT: usize = 16;
-/// Number of writers that are remembered in any case.
+/// Maximum number of writers that are remembered while none of them saves.
 const WRITERS_MAX: usize = 1024;
 
 /// One leader's right to write the stream's objects.
@@ -18,7 +19,7 @@ const WRITERS_MAX: usize = 1024;
 pub struct Writer {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Tells apart the writers of clusters that have the same history up to some point.
+    /// A random number that distinguishes writers with the same `number` in clusters whose histories have diverged.
     #[prost(fixed64, tag = "2")]
     pub token: u64,
     /// In a manifest: the revision at which the next writer began. In a head: the revision that was saved.
@@ -31,13 +32,13 @@ pub struct Writer {
 pub struct Garbage {
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The first revision without it.
+    /// The first revision of the manifest that does not list the object.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// When a head without it was written; 0 before that.
+    /// When the first head that does not list the object was written; 0 before that.
     #[prost(int64, tag = "3")]
     pub unlisted_ns: i64,
-    /// Whether it need not wait for `delete_delay`: it may have an erased message, or was never in use.
+    /// Whether the object is deleted without `delete_delay`, because it may contain an erased message or was never in use.
     #[prost(bool, tag = "4")]
     pub is_urgent: bool,
 }
@@ -78,12 +79,13 @@ pub struct Manifest {
     /// Counts the changes of pieces and garbage, and the erasures.
     #[prost(uint64, tag = "8")]
     pub revision: u64,
-    /// In order. They have every live message up to `uploaded_seq`.
+    /// The pieces in order of sequence. Together they contain every live message up to `uploaded_seq`.
     #[prost(message, repeated, tag = "9")]
     pub pieces: Vec<Piece>,
     #[prost(uint64, tag = "10")]
     pub uploaded_seq: u64,
-    /// The revision when a later message was last erased. An upload in progress may have it.
+    /// The revision at which a message after `uploaded_seq` was last erased. An upload in progress may still contain that
+    /// message.
     #[prost(uint64, tag = "11")]
     pub tail_erased_at: u64,
     #[prost(message, repeated, tag = "12")]
@@ -119,10 +121,11 @@ impl From<&TierSettings> for Limits {
 pub struct Saved {
     #[prost(uint64, tag = "1")]
     pub seq: u64,
-    /// When the stream had that state; 0 before the first head.
+    /// When the saved snapshot was taken; 0 before the first head.
     #[prost(int64, tag = "2")]
     pub time_ns: i64,
-    /// The id of message `seq`, which publishes may expect after its headers are offloaded.
+    /// The `Nats-Msg-Id` of message `seq`, so that `Nats-Expected-Last-Msg-Id` can be checked after the message is
+    /// offloaded.
     #[prost(bytes = "vec", tag = "3")]
     pub last_id: Vec<u8>,
     /// The manifest's revision in that head.
@@ -133,7 +136,8 @@ pub struct Saved {
 /// An entry of the stream's log.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Entry {
-    /// The token of the writer that proposes it. The entry is void once another has begun. 0 if it needs no writer.
+    /// The token of the proposing writer; the entry is void if a later writer was committed first. 0 for a change that
+    /// needs no writer.
     #[prost(fixed64, tag = "1")]
     pub token: u64,
     #[prost(oneof = "Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
@@ -157,7 +161,7 @@ pub enum Change {
     Pieces(Replacement),
     #[prost(message, tag = "8")]
     Saved(Written),
-    /// Makes objects garbage that no manifest has ever listed.
+    /// Marks orphaned objects, which no manifest has ever listed, as garbage.
     #[prost(message, tag = "9")]
     Discard(Names),
     #[prost(message, tag = "10")]
@@ -181,7 +185,7 @@ pub struct Replacement {
     pub last: u64,
     #[prost(message, repeated, tag = "3")]
     pub pieces: Vec<Piece>,
-    /// The revision at which their messages were pinned.
+    /// The manifest's revision when the snapshot for these pieces was taken.
     #[prost(uint64, tag = "4")]
     pub as_of: u64,
 }
@@ -275,7 +279,7 @@ impl Manifest {
             last.revision = self.revision;
         }
         if self.writers.len() >= WRITERS_MAX {
-            // The head names one from the last save or before, or else most likely a recent one.
+            // Keep both ends: the head names either a writer from the last save or before, or most likely a recent one.
             self.writers.remove(WRITERS_KEPT);
         }
         self.writers.push(writer);
@@ -356,7 +360,7 @@ impl Manifest {
         format!("{}/{}", self.folder, piece.name())
     }
 
-    /// Whether the stream's folder must have objects.
+    /// Whether anything was saved or uploaded, so that an empty folder means a loss or a wrong URL.
     pub(crate) fn has_objects(&self) -> bool {
         self.saved.time_ns != 0 || !self.pieces.is_empty()
     }

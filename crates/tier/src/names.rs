@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 /// Longest name of a folder, bytes. File systems allow 255.
 const NAME_BYTES_MAX: usize = 200;
 
-/// The folder name of an account or a stream. Other bytes than letters, digits, `$`, `-` and `_` become `=XX`.
+/// The folder name of an account or a stream. Bytes other than letters, digits, `$`, `-` and `_` become `=XX`.
 pub(crate) fn escape(name: &str) -> String {
     let mut out = String::new();
     for byte in name.bytes() {

@@ -12,8 +12,8 @@ use crate::keys::{Sealer, StreamKey};
 const MAGIC: &[u8; 8] = b"NJPIEC01";
 /// Most bytes of records in a block, unless it has a single longer one.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// A piece ends with the record that reaches this size. It is above the size that starts a round, so that what arrives in
-/// the meantime needs no piece of its own.
+/// A piece ends with the record that reaches this size. It exceeds the unsaved size that starts a round, so that messages
+/// arriving just before the round's snapshot do not need a second piece.
 pub(crate) const PIECE_BYTES_MAX: u64 = 24 << 20;
 /// Most messages in a piece, which bounds the memory of its stubs.
 pub(crate) const PIECE_MESSAGES_MAX: u64 = 200_000;
@@ -85,7 +85,7 @@ impl Piece {
         self.listing_at.into()..self.table_at.into()
     }
 
-    /// The last sequence is not known yet when the first block is sealed.
+    /// The sealer's name leaves out the last sequence, which is unknown when the first block is sealed.
     fn sealer(&self, key: Option<&StreamKey>) -> Sealer {
         let name = [self.first, self.writer, self.random].map(u64::to_le_bytes);
         Sealer::new(key.filter(|_| self.is_encrypted), name.as_flattened())

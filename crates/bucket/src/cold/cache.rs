@@ -1,4 +1,5 @@
-//! What the cold reads of a server share: threads, the memory for decoded blocks, and the limit on loads.
+//! The resources that all cold reads of a server share: threads, the memory for decoded blocks, and the limit on concurrent
+//! loads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,11 +18,11 @@ use crate::worker::{Pool, Worker};
 
 /// Memory for decoded blocks.
 pub(super) const MEMORY_BYTES: u64 = 64 << 20;
-/// Decoded size of the loads in progress. A single larger one runs alone.
+/// Limit on the total decoded size of the loads in progress. A load that exceeds it runs alone.
 const LOAD_BYTES: u32 = 64 << 20;
-/// Each load counts at least this much, which limits their number.
+/// Minimum size that a load counts against [`LOAD_BYTES`], which limits the number of concurrent loads.
 const LOAD_BYTES_MIN: u32 = 1 << 20;
-/// One queue's share of that limit, so that an account whose bucket hangs leaves room for others.
+/// One queue's share of [`LOAD_BYTES`], so that an account whose bucket hangs leaves room for others.
 const QUEUE_BYTES: u32 = LOAD_BYTES / 2;
 /// Decoded blocks are dropped after this time, so that an idle server keeps none.
 const BLOCK_EXPIRY: Duration = Duration::from_secs(30);
@@ -40,7 +41,7 @@ impl Drop for Charge {
 #[derive(Debug)]
 struct Queue {
     bytes: Semaphore,
-    /// Held while waiting for the server's limit, so that the queues take turns there.
+    /// Held while waiting for the server's limit, so that each queue has one waiter there and the queues are served fairly.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// Splits off the part for a block of `bytes`, to outlive the load.
+    /// Splits off a permit for `bytes`, which a pinned block keeps after its load has ended.
     pub(super) fn pin(&mut self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         let permit = self.server.as_mut()?;
         permit.split(
@@ -94,7 +95,7 @@ impl Resident {
 
 #[derive(Debug, Default)]
 struct Residents {
-    /// Oldest first. That evicts what was read before what was read ahead.
+    /// In order of eviction, oldest first, so that runs that were already read go before those that were read ahead.
     runs: VecDeque<Resident>,
     has_expiry_task: bool,
 }
@@ -102,12 +103,13 @@ struct Residents {
 #[derive(Debug)]
 pub(crate) struct Cache {
     pub(crate) worker: Worker,
-    /// Named at random, so that the ranges of earlier processes can be removed at leisure.
+    /// This process's folder of cached ranges. Its name is random, so that the folders of earlier processes can be removed
+    /// in the background.
     pub(crate) ranges_dir: PathBuf,
     pub(super) tables_dir: PathBuf,
-    /// For decoding, and the files of ranges.
+    /// The pool that decodes blocks, and reads and writes cached ranges.
     pub(super) decoders: Pool,
-    /// For tables and removals, whose order matters.
+    /// The pool that writes tables and removes files, one job at a time, since their order matters.
     pub(super) ordered: Pool,
     cleanup: Once,
     loads: Arc<Semaphore>,
@@ -200,7 +202,7 @@ impl Cache {
         }
     }
 
-    /// Returns the number of active sequential readers, of which `reader` is one.
+    /// Registers `reader` as active, and returns the number of active sequential readers.
     pub(super) fn count_readers(&self, reader: u64) -> u64 {
         let (mut readers, now) = (self.readers.lock(), Instant::now());
         readers.retain(|_, at| now < *at + READER_EXPIRY);

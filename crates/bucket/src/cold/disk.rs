@@ -1,5 +1,5 @@
-//! A tier's cache of fetched ranges, as they are in the bucket. Each is a file, a *segment*, and is verified whenever it
-//! is read, so the folder may be damaged or deleted at any time. Methods that touch files block.
+//! A tier's disk cache of fetched byte ranges, stored as they are in the bucket. Each range is a file, called a *segment*.
+//! It is verified on every read, so the folder may be damaged or deleted at any time. Methods that touch files block.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 
 use super::{Cache, Stream};
 
-/// What a small file takes of a file system.
+/// Minimum disk space that a file is assumed to take.
 const FILE_BYTES_MIN: u64 = 4096;
-/// The cache takes at most one part in this many of the space that is available to it, so that the streams keep the rest.
+/// The cache may use the space available to it divided by this, so that the streams keep the rest.
 const FREE_SPACE_DIVISOR: u64 = 8;
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Segment {
     id: u64,
     stream: Weak<Stream>,
     pub(super) seqs: Range<Seq>,
-    /// Its bytes in the object.
+    /// The cached byte range of the piece's object.
     range: Range<u64>,
     /// Its key in [`Usage::segments`].
     last_use: AtomicU64,
@@ -51,7 +51,7 @@ impl Segment {
 struct Usage {
     /// The tier's `cache_size`.
     size: u64,
-    /// Its share of the disk as of the last write, if that is known.
+    /// The cache's share of the free space as of the last write, if that is known.
     share: Option<u64>,
     /// Includes the files that are being written or removed.
     used: u64,
@@ -113,7 +113,7 @@ impl Disk {
         self.usage.lock().used
     }
 
-    /// The space that read-ahead can count on.
+    /// The capacity that read-ahead may plan with: 0 while writes to the cache fail.
     pub(super) fn reliable_capacity(&self) -> u64 {
         let usage = self.usage.lock();
         if usage.has_write_failed {
@@ -153,7 +153,7 @@ impl Disk {
         }
     }
 
-    /// Returns whether the segment is stored.
+    /// Writes `content` as the segment's file. Returns `false` if there is no room, or the write fails.
     pub(super) fn store(&self, segment: &Arc<Segment>, content: &[u8]) -> bool {
         // The folder is created by the first write.
         let free = self.dir.ancestors().find_map(|folder| OsDisk.free_bytes(folder));

@@ -15,16 +15,17 @@ use super::state::{Block, Pending, Run, State, Window};
 use super::tables::{OpenPiece, corrupt};
 
 const WINDOW_BYTES_MAX: u64 = 8 << 20;
-/// A reader with a smaller window does not count as sequential, since random gets reach such windows by chance.
+/// A window up to this size is not limited, and its reader is not counted as sequential, since random gets reach such
+/// windows by chance.
 const WINDOW_BYTES_FREE: u64 = 160 << 10;
-/// A reader's windows in a cache: two ahead, the current one, and the previous one.
+/// Number of windows that a sequential reader needs in a cache: two ahead, the current one, and the previous one.
 const WINDOWS_PER_READER: u64 = 4;
-/// Read-ahead starts at most this many loads at once. It matters for small pieces.
+/// Maximum number of pieces that one read-ahead visits. Only a window of many small pieces reaches it.
 const AHEAD_LOADS_MAX: usize = 16;
 /// How long a block stays pinned if its reader does not return.
 const PIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The messages of each block, unless it is corrupt.
+/// The messages of each block; `None` for a corrupt block.
 type Decoded = Vec<Option<Vec<Message>>>;
 
 impl OpenPiece {
@@ -59,16 +60,16 @@ impl OpenPiece {
     }
 }
 
-/// Consecutive blocks of one piece, on their way into memory.
+/// A load of consecutive blocks of one piece into memory.
 struct Load {
     id: u64,
     open: OpenPiece,
     blocks: Range<usize>,
-    /// The segment that has them, if any.
+    /// The segment of the disk cache that has the blocks; `None` if they are fetched from the bucket.
     source: Option<Arc<Segment>>,
     window: Window,
     is_sequential: bool,
-    /// How much to keep in memory if the blocks are on disk too.
+    /// How many decoded bytes to keep in memory if the blocks are also in the disk cache.
     memory_share: u64,
 }
 
@@ -84,7 +85,7 @@ impl Load {
         self.open.table.seqs(self.blocks.clone())
     }
 
-    /// A change of the manifest cancels the loads of stale pieces.
+    /// Whether the load is still wanted. A change of the manifest cancels the loads of replaced pieces.
     fn is_current(&self, state: &State) -> bool {
         let pending = state.pending.get(&self.seqs().start);
         pending.is_some_and(|pending| pending.id == self.id)
@@ -99,7 +100,7 @@ fn describe(piece: &Piece, error: &BucketError) -> String {
 }
 
 impl Stream {
-    /// Ensures that the reader of `seq` is woken, whether its load succeeds or fails.
+    /// Loads message `seq` for a waiting reader, which is woken whether the load succeeds or fails.
     pub(super) async fn serve(self: Arc<Self>, seq: Seq) {
         match self.start_load(seq).await {
             Ok(true) => return,
@@ -114,7 +115,8 @@ impl Stream {
         }
     }
 
-    /// Returns whether a load is under way for `seq`. Otherwise its reader can ask again at once.
+    /// Starts a load for `seq` unless one is pending. Returns `false` if none is needed, so that the reader can retry at
+    /// once.
     async fn start_load(self: &Arc<Self>, seq: Seq) -> Result<bool, String> {
         let unlisted = || format!("no piece has message {}", seq.0);
         let piece = self
@@ -140,7 +142,7 @@ impl Stream {
         Ok(true)
     }
 
-    /// Fetches what is not cached of the two windows from `from` on.
+    /// Fetches the uncached blocks of the next two windows, starting at `from`.
     pub(super) async fn read_ahead(self: Arc<Self>, mut from: Seq, window: Window) {
         let mut ahead = 0;
         for _ in 0..AHEAD_LOADS_MAX {
@@ -195,7 +197,8 @@ impl Stream {
         (Window { bytes, ..window }, MEMORY_BYTES / shares)
     }
 
-    /// Starts a load at the block `first`, which is neither in memory nor pending. It ends where the source changes.
+    /// Starts a load at the block `first`, which is neither in memory nor pending. A load reads either one cached segment
+    /// or the bucket, so it ends where the source of the blocks changes.
     fn spawn_load(
         self: &Arc<Self>,
         state: &mut State,
@@ -213,7 +216,7 @@ impl Stream {
         let mut limit = window
             .bytes
             .min(source.as_ref().map_or(u64::MAX, |_| memory_share));
-        // A short rest of the piece is not worth a request of its own.
+        // Include a short remainder of the piece, which is not worth a request of its own.
         if open.total_size(first..open.table.blocks()) <= limit + limit / 4 {
             limit = u64::MAX;
         }
@@ -331,7 +334,7 @@ impl Stream {
         decoders.run(decode).await
     }
 
-    /// Puts the intact blocks into memory, and wakes their readers. Fails if another is corrupt.
+    /// Puts the intact blocks into memory, and wakes their readers. Then fails if any block was corrupt.
     fn install(
         self: &Arc<Self>,
         load: &Load,
@@ -392,7 +395,7 @@ impl Stream {
 }
 
 impl Load {
-    /// The run of the first blocks, up to `bytes`, and the block after it.
+    /// Creates a run of the load's first blocks, up to `bytes`. Also returns the index of the block after the run.
     fn new_run(&self, bytes: u64) -> (Arc<Run>, usize) {
         let mut total = 0;
         let fits = |block: &usize| {
@@ -405,7 +408,7 @@ impl Load {
             id: self.id,
             end: self.open.seqs(end - 1).end,
             window: self.window,
-            // At least two, since one read does not show a sequential reader.
+            // At least two blocks, since a single read is no evidence of a sequential reader.
             threshold: usize::from(self.is_sequential) * (count / 4).max(2).min(count),
             blocks_read: AtomicUsize::new(0),
             _table: Arc::clone(&self.open.cell),

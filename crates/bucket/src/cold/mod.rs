@@ -29,9 +29,9 @@ pub(crate) use self::disk::Disk;
 use self::state::State;
 use crate::Tier;
 
-/// Most sequences of a stream that are waited for at once. Other readers ask again at the next wake-up.
+/// Maximum number of wanted sequences per stream. Further readers retry at the next wake-up.
 const WANTED_MAX: usize = 1024;
-/// A reader that still waits fails again well within this time.
+/// Time after which a failed read is no longer reported. A reader that still waits renews the failure well before that.
 const PROBLEM_EXPIRY: Duration = Duration::from_secs(15);
 
 /// The cold messages of one stream replica.
@@ -63,7 +63,8 @@ impl ColdReader {
         })))
     }
 
-    /// Sets the pieces to read from. What is cached of pieces that have left, or have a newly erased message, is removed.
+    /// Sets the pieces to read from. Removes the cached data of pieces that are no longer listed, or have a newly erased
+    /// message.
     pub fn set_manifest(&self, manifest: Arc<Manifest>) {
         let stream = &self.0;
         let mut state = stream.state.lock();

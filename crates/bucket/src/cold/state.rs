@@ -24,7 +24,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Window {
     /// Decoded size.
     pub(super) bytes: u64,
-    /// Passed on from run to run, to count the server's sequential readers.
+    /// Identifies the reader across its runs, so that the server can count its sequential readers.
     pub(super) reader: u64,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Run {
     pub(super) id: u64,
     pub(super) end: Seq,
     pub(super) window: Window,
-    /// How many blocks must be read for read-ahead to go on; 0 for never.
+    /// Number of this run's blocks whose reading triggers the next read-ahead; 0 for no read-ahead.
     pub(super) threshold: usize,
     pub(super) blocks_read: AtomicUsize,
     /// Keeps the piece's table in memory while it is in use.
@@ -55,7 +55,7 @@ pub(super) struct Block {
     pub(super) messages: Vec<Message>,
     pub(super) run: Arc<Run>,
     pub(super) is_read: bool,
-    /// Prevents eviction, and counts against the memory of loads instead.
+    /// Set until a waiting reader has read the block. Prevents eviction, and counts against the limit on loads.
     pub(super) pin: Option<OwnedSemaphorePermit>,
     pub(super) _charge: Charge,
 }
@@ -109,7 +109,8 @@ impl State {
         Some((block.messages.get(at)?.clone(), next))
     }
 
-    /// The window for a miss in the block that begins at `first`, if a sequential reader seems to be the cause.
+    /// The window to load after a miss in the block that begins at `first`; `None` unless the reader appears to be
+    /// sequential.
     pub(super) fn window_at(&self, first: Seq) -> Option<Window> {
         let before = self.blocks.range(..first).rev();
         let (start, block) = before
@@ -137,7 +138,7 @@ impl State {
         covering(&self.pending, seq, |pending| pending.end).is_some()
     }
 
-    /// Whether the manifest has `piece`, with no later erasure.
+    /// Whether the manifest still lists `piece`, and none of its messages was erased since.
     pub(super) fn is_current(&self, piece: &Piece) -> bool {
         let manifest = self.manifest.as_ref();
         manifest.and_then(|manifest| manifest.piece_of(Seq(piece.first))) == Some(piece)

@@ -11,7 +11,7 @@ use natterjack_tier::{Bucket as _, BucketError, Manifest, Piece, Table};
 
 use super::{Stream, disk};
 
-/// A table that is loaded once for all who need it at the same time.
+/// A table whose load is shared by concurrent readers.
 pub(super) type TableCell = tokio::sync::OnceCell<Result<Arc<Table>, BucketError>>;
 
 /// A piece with its table.
@@ -41,7 +41,7 @@ impl Stream {
         let (first, mut cell) = (Seq(piece.first), Arc::<TableCell>::default());
         {
             let mut state = self.state.lock();
-            // The slot is for the manifest's piece at this sequence.
+            // `tables` is keyed by first sequence, so a replaced piece must not share the cell of its successor.
             if state.is_current(&piece) {
                 let shared = state.tables.get(&first).and_then(Weak::upgrade);
                 if let Some(shared) = shared.filter(|shared| !matches!(shared.get(), Some(Err(_)))) {
@@ -105,7 +105,7 @@ impl Stream {
     pub(super) async fn store_table(self: &Arc<Self>, piece: Piece, bytes: Bytes) {
         let stream = Arc::clone(self);
         let store = move || {
-            // Without its file, a table costs one more request.
+            // A failed write is harmless: the table is then fetched again when it is needed.
             if let Ok(manifest) = stream.manifest() {
                 drop(disk::write(
                     &stream.tables_dir(&manifest).join(piece.name()),
@@ -139,7 +139,7 @@ impl Stream {
         }
         let Some(new) = new else { return };
         cache.remove_old_ranges();
-        // Pieces may have left while the server was down.
+        // Pieces may have been dropped from the manifest while the server was down.
         let dir = self.tables_dir(&new);
         cache.spawn_in_order(move || {
             let names: BTreeSet<String> = new.pieces.iter().map(Piece::name).collect();

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::lookup;
 use crate::JsAccount;
 
-/// How long a request, and so its account's next one, waits for the probe of a bucket.
+/// How long a request waits for the probe of a bucket. The account's next request waits behind it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests skip the probe of a bucket that has not answered.
 const PROBE_PAUSE: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ fn invalid(problem: impl Display) -> ApiError {
     errors::stream_invalid_config(format_args!("{TIER}: {problem}"))
 }
 
-/// Returns the tier that `config` names, unless `old` has named it already.
+/// Checks and returns the tier that `config` names. Returns `None` if it names none, or the same as `old`.
 ///
 /// # Errors
 /// 10052 if the stream cannot use that tier.
@@ -50,7 +50,7 @@ pub(crate) fn check_tier(
     Ok(Some(tier))
 }
 
-/// Like [`check_tier`], and also probes the bucket. One that is unreachable is accepted.
+/// Like [`check_tier`], and also probes the bucket. An unreachable bucket is accepted.
 pub(crate) async fn check_bucket(
     account: &JsAccount,
     old: Option<&StreamConfig>,
@@ -68,7 +68,7 @@ pub(crate) async fn check_bucket(
         return Ok(());
     }
     let started_at = Instant::now();
-    // The probe outlives the timeout, so that it removes its object.
+    // The probe keeps running after the timeout, so that it deletes its test object.
     let has_objects = super::has_objects(&account.jetstream, &name);
     let probe = tokio::spawn(async move { tier.check(has_objects).await });
     match timeout(PROBE_TIMEOUT, probe).await {

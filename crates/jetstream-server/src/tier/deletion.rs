@@ -28,16 +28,16 @@ use self::records::{Key, Record};
 use crate::JetStream;
 use crate::stream::Stream;
 
-/// Interval of the janitor's passes while a record is pending, or the meta state lacks its stream.
+/// Polling interval of the janitor while a record is pending, or while the meta state does not know a record's stream.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Streams whose objects are deleted at a time.
+/// Maximum number of streams whose objects are deleted concurrently.
 const STREAMS_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Live,
-    /// The file says that the stream is deleted, but the catalog may still have it.
+    /// The record's file is marked as deleted, but the stream's deletion from the catalog may not be durable yet.
     Intended,
     Pending,
 }
@@ -61,7 +61,7 @@ impl Entry {
     }
 }
 
-/// A server's records.
+/// The deletion records of this server, and the janitor that processes them.
 #[derive(Debug)]
 pub(crate) struct Deletions {
     folder: PathBuf,
@@ -128,7 +128,8 @@ impl Deletions {
         Ok(())
     }
 
-    /// A failure does not stop the stream's deletion, which may be the remedy for a full disk.
+    /// Moves a record to `stage`. A failure to rename its file is only logged, since deleting the stream may be the remedy
+    /// for a full disk.
     fn set_stage_blocking(&self, key: Key, stage: Stage) {
         let Some(before) = self.get(key) else { return };
         let is_deleted = stage != Stage::Live;
@@ -193,7 +194,8 @@ pub(crate) async fn record(
     Ok(())
 }
 
-/// Starts the janitor once the catalog is complete. A stream that is still in it has survived its deletion.
+/// Starts the janitor once the catalog is loaded. If the catalog still has the stream of an `Intended` record, a crash
+/// interrupted the deletion, and the record becomes `Live` again.
 pub(crate) fn start(jetstream: &Arc<JetStream>) {
     let deletions = &jetstream.deletions;
     let mut intended = deletions.entries.lock().clone();
@@ -211,7 +213,8 @@ pub(crate) fn start(jetstream: &Arc<JetStream>) {
     }
 }
 
-/// Runs `delete`, which deletes a standalone stream, so that its objects follow even after a crash.
+/// Runs `delete`, which deletes a standalone stream. Records the intent first, so that the objects are deleted even after a
+/// crash.
 pub(crate) async fn with_intent<E>(
     jetstream: &JetStream,
     stream: &Stream,
@@ -274,7 +277,7 @@ async fn advance(jetstream: &JetStream, key: Key, stage: Stage) {
     }
 }
 
-/// Whether the meta state has deleted a replica's stream; `None` if it does not know the stream.
+/// Whether the meta state lists a replica's stream as deleted; `None` if the meta state does not know the stream.
 fn is_deleted(jetstream: &JetStream, record: &Record) -> Option<bool> {
     if record.group == 0 || !jetstream.is_clustered() {
         return Some(false);

@@ -1,4 +1,4 @@
-//! A replica's tier task: what the rules of `natterjack-tier` get from the server.
+//! A replica's tier task, and the server's implementation of the `Host` trait of `natterjack-tier`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::stream::Stream;
 use crate::stream::task::tiering::TierRequest;
 use crate::{JetStream, time};
 
-/// Delay before a record for the stream's deletion is written again after a failure.
+/// Delay before a failed write of the stream's [deletion record](super::deletion) is retried.
 const RECORD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Minimum time between two checks of that record.
 const RECORD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a record for the stream's deletion depends on: besides the remains, whether the stream may write.
+/// The inputs of the deletion record: the objects to delete, and whether the stream may write to its tier.
 type Recorded = (Option<Remains>, bool);
 
 pub(crate) struct TierHost {
@@ -161,7 +161,7 @@ impl Host for TierHost {
 
     fn changed(&self) -> impl Future<Output = ()> + Send {
         let mut changes = self.link.changes.subscribe();
-        // This task holds the sender.
+        // This cannot fail, since this task keeps the channel's sender alive.
         async move { drop(changes.changed().await) }
     }
 

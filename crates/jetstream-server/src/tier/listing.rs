@@ -12,23 +12,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::JetStream;
 
-/// Requests in progress, per account and call.
+/// Maximum number of requests in progress for each account and API call.
 const REQUESTS_MAX: usize = 64;
-/// Listings and reads of heads at a time, per tier.
+/// Maximum number of concurrent listings and reads of heads for each tier.
 const READS_MAX: usize = 8;
-/// A much larger response would close the route that it crosses.
+/// Maximum size of a response, bytes. A much larger one would close any route that it crosses.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Size of a listed stream without its names.
 const ENTRY_BYTES: usize = 160;
 
-/// An account, or `None` for the system account, and its call.
+/// The requesting account, or `None` for the system account, and the name of the API call.
 type Caller = (Option<String>, &'static str);
 
-/// The requests about tiers that a server works on.
+/// Limits this server's concurrent `TIER.LIST` and `TIER.RESTORE` requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     admitted: Mutex<BTreeMap<Caller, Arc<Semaphore>>>,
-    /// By tier.
+    /// Permits for listings and reads of heads, by tier.
     reads: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
@@ -66,7 +66,8 @@ pub(super) fn unavailable(why: String) -> ApiError {
     }
 }
 
-/// Only the log and the system account, whose `requester` is `None`, learn where the tier is.
+/// Converts `error` for the API. The tier's location appears only in the log, and in responses to the system account, whose
+/// `requester` is `None`.
 fn api_error(tier: &Tier, requester: Option<&str>, error: &Error) -> ApiError {
     let (Error::Bucket(_), name) = (error, tier.name()) else {
         return errors::stream_restore(error);
@@ -76,7 +77,7 @@ fn api_error(tier: &Tier, requester: Option<&str>, error: &Error) -> ApiError {
     unavailable(format!("tier {name:?} is unavailable: {why}"))
 }
 
-/// The tier `name`, for a request of `account`, or else of the system account.
+/// Looks up the tier `name` for `account`; `None` stands for the system account.
 pub(super) fn tier_for(
     jetstream: &JetStream,
     account: Option<&str>,

@@ -30,7 +30,7 @@ type SharedUsage = Arc<tokio::sync::Mutex<Usage>>;
 #[derive(Debug, Default)]
 struct Usage {
     gathered_at: Option<Instant>,
-    /// By group.
+    /// The size of each stream's pieces, by raft group.
     bytes: BTreeMap<u64, u64>,
 }
 
@@ -59,7 +59,8 @@ pub(crate) async fn are_local(jetstream: &JetStream, stream: &Stream) -> bool {
     let Some(assigned) = group.and_then(|group| node.meta.assigned(group)) else {
         return false;
     };
-    // The meta state keeps the origin after a move has ended, and its servers may be gone for good.
+    // The servers that a stream has moved from stay in the meta state and may be gone for good, so ask them only if they
+    // are online.
     let mut servers = &servers_of(&**node, &assigned) & &node.peers.online_servers();
     servers.extend(&assigned.members);
     servers.extend(stream.raft_status().members.all());
@@ -94,8 +95,8 @@ pub(crate) fn local_usage(jetstream: &JetStream, account: &str, tier: &str) -> V
     streams.into_iter().flatten().filter_map(usage).collect()
 }
 
-/// The size of the pieces that the streams of `account` have in `tier`. For those without a replica on this server, it is
-/// a few seconds old.
+/// The size of the pieces that the streams of `account` have in `tier`. The sizes of streams without a replica on this
+/// server may be a few seconds old.
 pub(crate) async fn account_bytes(jetstream: &JetStream, account: &str, tier: &str) -> u64 {
     let Some(node) = jetstream.cluster_node() else {
         let sizes = local_usage(jetstream, account, tier).into_iter();

@@ -25,7 +25,7 @@ use crate::api::ApiEvent;
 use crate::stream::Stream;
 use crate::stream::task::tiering::TierRequest;
 
-/// Creations that wait for one stream's bucket.
+/// Maximum number of watcher creations that wait for one stream's bucket.
 const WAITING_MAX: usize = 4096;
 /// Size of a request that may take milliseconds to parse, bytes.
 const LARGE_BYTES: usize = 64 * 1024;
@@ -48,7 +48,8 @@ impl Default for Watchers {
     }
 }
 
-/// The configuration in `request`, if that is a watcher with initial values on a bucket with offloaded messages.
+/// The consumer's configuration, if `request` creates a watcher with initial values on a key-value bucket with offloaded
+/// messages.
 fn watcher(stream: &Stream, link: &TierLink, request: &[u8]) -> Option<ConsumerConfig> {
     if !stream.name.starts_with("KV_") || link.offloaded_bytes.load(Ordering::Relaxed) == 0 {
         return None;
@@ -95,7 +96,7 @@ pub(crate) fn send_creation(
     });
 }
 
-/// The first two initial values of a watcher, as far as they are offloaded.
+/// The sequences of those of a watcher's first two initial values that are offloaded.
 fn first_offloaded(store: &mut dyn MsgStore, config: &ConsumerConfig, has_history: bool) -> Vec<Seq> {
     let parse = |filter: &str| Filter::parse(filter.as_bytes()).ok();
     let filters = FilterSet::new(filters(config).into_iter().filter_map(parse).collect());
@@ -117,7 +118,7 @@ fn first_offloaded(store: &mut dyn MsgStore, config: &ConsumerConfig, has_histor
     seqs
 }
 
-/// Waits until the watcher's first message is at hand, and the bucket can supply the others.
+/// Waits until the watcher's first message has been fetched, and the bucket is known to be reachable for the others.
 async fn await_readable(
     jetstream: &JetStream,
     stream: &Stream,
@@ -148,7 +149,7 @@ async fn await_readable(
     if seqs.len() == 1 {
         return Some(());
     }
-    // The first message may have come from the cache.
+    // The first message may have come from the cache, so it does not prove that the bucket is reachable.
     let mut answered_at = link.watchers.answered_at.lock().await;
     while answered_at.is_none_or(|at| at < asked_at) {
         match probe(jetstream, stream).await {

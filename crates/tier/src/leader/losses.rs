@@ -15,9 +15,9 @@ use crate::manifest::Manifest;
 use crate::piece::Piece;
 use crate::{Error, IDLE};
 
-/// Time until broken pieces are looked for again.
+/// Interval of the checks whether broken pieces have been restored.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Most damaged messages that are looked at.
+/// Maximum number of damaged messages that one check reads from the store.
 const DAMAGED_MAX: usize = 1 << 20;
 /// Interval of the checks whether a removal is applied, and their number.
 const REMOVAL_POLLS: (Duration, usize) = (Duration::from_millis(10), 300);
@@ -36,7 +36,7 @@ fn push(runs: &mut Vec<Range<Seq>>, seq: Seq) {
     }
 }
 
-/// The stubs and damaged messages within `piece` that the ascending `copies` lack.
+/// The messages of `piece` that are offloaded or damaged on this disk, and are not among the ascending `copies`.
 fn lost_in(snapshot: &Snapshot, piece: &Piece, copies: &[Message]) -> Vec<Range<Seq>> {
     let mut runs = Vec::new();
     snapshot.scan_stored(Seq(piece.first), &mut |seq, found| {
@@ -65,7 +65,7 @@ fn damaged(stream: &mut dyn Stream, seqs: &Range<Seq>) -> Vec<Range<Seq>> {
     runs
 }
 
-/// Removes the messages of `runs` and the damaged ones that were never saved, and waits for that.
+/// Removes the messages of `runs` and the damaged ones that were never saved. Returns when the removal is applied.
 async fn give_up(host: &impl Host, manifest: &Manifest, mut runs: Vec<Range<Seq>>) -> Result<(), Error> {
     let unsaved = Seq(manifest.uploaded_seq).next()..Seq::LIMIT;
     let remove = move |stream: &mut dyn Stream, _| {
@@ -147,7 +147,7 @@ impl Losses {
         )))
     }
 
-    /// Examines the suspects, and from time to time the broken pieces again. With `gives_up`, removes what is lost. Returns
+    /// Examines the suspected pieces, and periodically the broken ones. With `gives_up`, removes the lost messages. Returns
     /// the time until the next check.
     pub(super) async fn check<H: Host>(
         &mut self,

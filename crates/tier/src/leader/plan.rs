@@ -10,7 +10,8 @@ use crate::piece::{PIECE_MESSAGES_MAX, Piece};
 const MERGED_PIECES: usize = 16;
 /// Most bytes of records in a merged piece.
 const MERGED_BYTES_MAX: u64 = 16 << 20;
-/// Most rewrites in a round that only save space or requests, so that they do not delay the next head.
+/// Maximum number of optional rewrites in a round, so that they do not delay the next head. They only save space or
+/// requests.
 const OPTIONAL_MAX: usize = 16;
 
 /// The number of messages of the ascending `runs` that are within `seqs`.
@@ -20,8 +21,8 @@ pub(super) fn count_within(runs: &[Range<Seq>], seqs: &Range<Seq>) -> u64 {
     runs.take_while(|run| run.start < seqs.end).map(overlap).sum()
 }
 
-/// Whether merging `pieces` gives one that is small enough, and at least twice the largest. So a message is copied only a
-/// few times.
+/// Whether the merged piece would be within the size limits, and at least twice the largest of `pieces`. The doubling
+/// bounds how often a message is copied.
 fn is_worth_merging(pieces: &[Piece]) -> bool {
     let sizes = pieces.iter().map(|piece| u64::from(piece.record_bytes));
     let (total, largest) = (sizes.clone().sum::<u64>(), sizes.max().unwrap_or(0));
@@ -29,8 +30,8 @@ fn is_worth_merging(pieces: &[Piece]) -> bool {
     total <= MERGED_BYTES_MAX && messages <= PIECE_MESSAGES_MAX && largest * 2 <= total
 }
 
-/// Returns the ranges of `pieces` that are each replaced by one piece with their `live` messages, or by none, and whether
-/// more are left for another round. `is_broken` pieces need a new upload.
+/// Returns the index ranges of `pieces` to replace, and whether more are left for another round. Each range becomes one
+/// piece with its `live` messages, or is dropped if it has none. Pieces that are `is_broken` are uploaded again.
 pub(super) fn plan(
     pieces: &[Piece],
     live: &[Range<Seq>],

@@ -1,7 +1,7 @@
 //! Finds the objects of a stream that has lost its manifest with its checkpoints, and has no other replica to copy.
 //!
-//! The stream takes the manifest of its head, so that it can read its offloaded messages. It is fenced, since the head has
-//! consumers and deletions that the stream has lost.
+//! The stream adopts the manifest from its head in the bucket, so that it can read its offloaded messages. It is fenced,
+//! since saving would overwrite the consumers and deletions that only the head still has.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ pub(super) fn has_usable_stubs(stream: &mut dyn Stream) -> bool {
         .is_some_and(|seq| store.meta(seq).is_ok())
 }
 
-/// The sequences up to the recovery point that are not live there.
+/// The sequences up to the recovery point that were deleted in the saved state.
 fn deleted(content: &Content) -> Vec<Range<Seq>> {
     let (live, end) = (content.live_runs(), Seq(content.state.last_seq).next());
     let starts = std::iter::once(Seq(1)).chain(live.iter().map(|run| run.end));
@@ -34,7 +34,8 @@ fn deleted(content: &Content) -> Vec<Range<Seq>> {
         .collect()
 }
 
-/// With `gives_up`, marks the offloaded messages as damaged if the bucket has no head of this stream.
+/// Adopts the manifest of the stream's latest head. If the bucket has none, fails, or with `gives_up` marks the offloaded
+/// messages as damaged.
 pub(super) async fn run(host: &impl Host, tier_name: &str, name: &str, gives_up: bool) -> Result<(), Error> {
     let tier = host.tier(tier_name)?;
     let created_ns = host
@@ -61,7 +62,7 @@ pub(super) async fn run(host: &impl Host, tier_name: &str, name: &str, gives_up:
             .await
             .ok_or(Error::Interrupted);
     };
-    // Deleted messages have reappeared, and their pieces may be gone.
+    // Without the checkpoints, deleted messages have reappeared. Remove them again, since their pieces may be gone.
     let deleted = deleted(&content);
     host.with(move |stream, _| stream.remove(&deleted))
         .await

@@ -18,7 +18,7 @@ use crate::manifest::{Change, Limits, Manifest, Phase};
 use crate::piece::{Piece, Table};
 use crate::{Error, names};
 
-/// Listings, and whole pieces, that are fetched at a time.
+/// Maximum numbers of concurrent requests: for the listings of pieces, and for entire pieces.
 const REQUESTS: (usize, usize) = (16, 2);
 /// Interval of the checks whether the log has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -30,7 +30,7 @@ pub fn marker(tier: &str, id: &str) -> String {
     format!("{id}@{tier}")
 }
 
-/// With `gives_up`, leaves out the messages that the bucket has lost.
+/// Restores the stream that `marker` names. With `gives_up`, leaves out the messages that the bucket has lost.
 pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: bool) -> Result<(), Error> {
     let (id, tier_name) = marker.split_once('@').ok_or(Error::NoHead)?;
     let (tier, folder) = (host.tier(tier_name)?, names::folder(host.account(), name, id));
@@ -56,7 +56,7 @@ pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: b
         let mut session;
         (session, manifest) = Session::begin(host, &tier, name, &manifest).await?;
         session.take_head(host, &tier, &manifest).await?;
-        // A head with the same pieces may have later consumers.
+        // Read the head again: before the takeover, the old cluster may have saved later consumer states.
         let head = head::read_restorable(&*tier.bucket, &folder).await?;
         if head.writer.token != session.writer.token {
             return Err(Error::Interrupted);
@@ -128,7 +128,7 @@ async fn fill<H: Host>(
     let mut pieces = manifest.pieces.clone();
     pieces.retain(|piece| piece.last > after.0 && count_within(live, &piece.seqs()) > 0);
     let fetch = |piece: Piece| async move {
-        // The table follows the listing, and saves the first cold get a request.
+        // The table follows the listing in the object. Fetching both now saves the first cold get a request.
         let range = manifest
             .offloads()
             .then(|| piece.listing_range().start..piece.table_range().end);

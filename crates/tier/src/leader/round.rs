@@ -1,4 +1,5 @@
-//! A round of saving: pin the stream, upload pieces and commit each, replace the head, and commit that.
+//! One round of saving: take a snapshot of the stream, upload and commit each piece, replace the head, and commit the new
+//! recovery point.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::local::{download, suspect};
 use crate::manifest::{Change, Manifest, Replacement, Saved, Written};
 use crate::piece::{Builder, Piece};
 
-/// Number of uploads that are remembered as proof of access.
+/// Number of recent uploads that are remembered. Their pieces need no verification before they are offloaded.
 const UPLOADS_KEPT: usize = 32;
 
 struct Round<'a, H: Host> {
@@ -27,7 +28,7 @@ struct Round<'a, H: Host> {
     session: &'a mut Session,
     pinned: Pinned,
     key: Option<StreamKey>,
-    /// As of the last commit.
+    /// The manifest after this round's last commit.
     manifest: Arc<Manifest>,
 }
 
@@ -66,7 +67,8 @@ pub(super) async fn run<H: Host>(
     while round.manifest.uploaded_seq < round.pinned.state.last_seq {
         let added = round.add(losses).await;
         if matches!(added, Err(Error::Quota(_))) && !seeded::has("tier-quota-stuck") {
-            // Giving up pieces is the only way back below the quota. They stay in the bucket until the next head.
+            // Only dropping or shrinking sparse pieces can get the account below its quota. The old objects stay until the
+            // next head is written.
             let is_sparse = |piece: &Piece| count_within(&live, &piece.seqs()) * 2 < piece.messages.into();
             for piece in manifest
                 .pieces
@@ -98,8 +100,9 @@ pub(super) async fn run<H: Host>(
 }
 
 impl<H: Host> Round<'_, H> {
-    /// Encodes the messages of `seqs`, with `copies` for those that this disk lacks. With `omits_damaged`, leaves out damaged
-    /// messages that have no copy. New messages stop at a full piece. Returns the last sequence that is covered.
+    /// Encodes the messages of `seqs` as a piece, taking those that are offloaded or damaged from `copies`. With
+    /// `omits_damaged`, leaves out damaged messages that have no copy. A range of new messages ends early when the piece is
+    /// full. Returns the builder and the last sequence that it covers.
     fn encode(
         &self,
         seqs: &Range<Seq>,

@@ -1,4 +1,4 @@
-//! One writer: it takes over the head, replaces it, and deletes garbage.
+//! The session of one writer: it takes over the head, replaces the head, and deletes garbage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::{Error, names};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Longest time that the removal of a tier waits for uploads with an unknown outcome.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(15);
-/// Most objects that one entry names.
+/// Maximum number of object names in one log entry.
 const NAMES_MAX: usize = 1024;
 
 pub(super) struct Session {
@@ -27,17 +27,17 @@ pub(super) struct Session {
     version: Option<Version>,
     /// Whether the operator has accepted that the stream's head or pieces are gone.
     pub(super) may_start_over: bool,
-    /// What the last head of this writer covers.
+    /// How much of the stream's log this writer's last head includes.
     pub(super) saved: Option<Applied>,
-    /// Whether the last round could not rewrite a piece, since that was broken.
+    /// Whether the last round left out a rewrite because a piece was broken.
     pub(super) has_skipped: bool,
     /// When the folder is listed next, monotonic.
     sweep_at_ns: u64,
-    /// When no failed upload, and none of an earlier writer, is expected to take effect any more, monotonic.
+    /// When all uploads with an unknown outcome, including those of earlier writers, are assumed to have ended, monotonic.
     pub(super) quiet_at_ns: u64,
 }
 
-/// When an upload that is in progress now has taken effect, if it ever does.
+/// The monotonic time by which an upload that is in progress now has either taken effect or failed.
 pub(super) fn quiet_at_ns<H: Host>(host: &H, tier: &Tier<H::Bucket>) -> u64 {
     host.now().after(tier.delete_delay.min(UPLOAD_TIME_MAX))
 }
@@ -95,8 +95,8 @@ impl Session {
         commit(host, self.writer.token, change).await
     }
 
-    /// Puts this writer into the head, unless it is known to be there. That fences all others. If the head has a history
-    /// that the log lacks, this stream is fenced instead.
+    /// Writes this writer's token into the head, which fences all other writers. Skipped if the head is known to have it.
+    /// If the head has a history that the log lacks, this stream is fenced instead.
     pub(super) async fn take_head<H: Host>(
         &mut self,
         host: &H,
@@ -111,12 +111,13 @@ impl Session {
         let (head, condition) = self.read_head(tier, manifest).await?;
         if let Some((head, Condition::Matches(version))) = head.as_ref().map(|head| (head, &condition)) {
             if head.is_deleted || !is_known(&manifest.writers, head.writer) && !seeded::has("tier-unfenced") {
-                // If the other writer is a later one of this log, the entry is void.
+                // If the head names a successor from this same log, that writer has made this entry void, so the stream is
+                // not fenced.
                 self.commit(host, Change::Fenced(why_fenced(head, manifest).to_owned()))
                     .await?;
                 return Err(Error::Interrupted);
             }
-            // A write of this writer has taken effect although it failed, or has not.
+            // The head still names this writer, whether or not the write that failed has taken effect.
             if head.writer.token == self.writer.token && !is_behind(head, manifest) {
                 self.version = Some(version.clone());
                 return Ok(());
@@ -132,7 +133,8 @@ impl Session {
         self.put(host, tier, manifest, head, condition).await
     }
 
-    /// Returns the head, unless there is none or it is given up, and the condition for replacing it.
+    /// Returns the head and the precondition for replacing it. The head is `None` if it is missing, or is corrupt and the
+    /// operator has accepted its loss.
     async fn read_head(
         &self,
         tier: &Tier<impl Bucket>,
@@ -187,7 +189,7 @@ impl Session {
         Ok(())
     }
 
-    /// Replaces the head. After a failure, [`Self::take_head`] finds out whose it is.
+    /// Replaces the head. After a failure, [`Self::take_head`] reads it again to learn which writer it names.
     pub(super) async fn replace_head<H: Host>(
         &mut self,
         host: &H,
@@ -200,7 +202,8 @@ impl Session {
             .await
     }
 
-    /// Deletes the garbage that is due, and sweeps if that is due. Returns the time until the next of these.
+    /// Deletes expired garbage, or else [sweeps](Self::sweep) the folder if that is due. Returns the time until either is
+    /// due again.
     pub(super) async fn tidy<H: Host>(
         &mut self,
         host: &H,
@@ -232,7 +235,8 @@ impl Session {
         Ok(next.min(Duration::from_nanos(self.sweep_at_ns.saturating_sub(now.mono_ns))))
     }
 
-    /// Compares the folder with the manifest. No upload of this writer is in progress, and earlier ones can add nothing.
+    /// Lists the folder to find missing pieces and orphaned objects. This is safe because no upload of this writer is in
+    /// progress, and earlier writers can no longer add pieces to the manifest.
     async fn sweep<H: Host>(
         &mut self,
         host: &H,
@@ -281,7 +285,7 @@ pub(super) async fn is_wrong_folder(tier: &Tier<impl Bucket>, manifest: &Manifes
     if missing_pieces(manifest, &mut objects).is_empty() || seeded::has("tier-old-copy-retired") {
         return Ok(false);
     }
-    // After an interrupted deletion, pieces are rightly missing.
+    // Missing pieces are expected if an earlier deletion was interrupted; the head is then marked as deleted.
     let head = head::read(&*tier.bucket, &manifest.folder).await?;
     Ok(head.is_none_or(|(head, _)| !head.is_deleted && is_behind(&head, manifest)))
 }
@@ -292,7 +296,7 @@ fn missing_pieces(manifest: &Manifest, objects: &mut BTreeSet<String>) -> Vec<St
     names.filter(|name| !objects.remove(name)).collect()
 }
 
-/// Whether the stream's log knows of a later head.
+/// Whether `head` is older than the last one that the stream's log has recorded.
 fn is_behind(head: &Head, manifest: &Manifest) -> bool {
     head.writer.revision < manifest.saved.revision && !seeded::has("tier-stale-head-used")
 }

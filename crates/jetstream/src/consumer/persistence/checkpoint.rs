@@ -44,7 +44,7 @@ fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> V
 
 /// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
 /// stream sequence and the end of the delay of each, then its extras and the messages that it holds back. Empty
-/// trailing parts are omitted, so that a state without them stays as released versions wrote it.
+/// trailing parts are omitted, so that a state without them keeps its earlier encoding.
 pub(crate) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
     let extras = state.encode_extras();

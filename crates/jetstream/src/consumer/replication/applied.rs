@@ -206,7 +206,7 @@ impl AppliedConsumers {
         if owner.epoch == before {
             return false;
         }
-        // Only a leader of an earlier version hands over a consumer that has a group.
+        // A log from an earlier version may hand over a consumer that has a group.
         self.groups.has_changed |= self.groups.by_consumer.remove(&id).is_some();
         if owner.server == 0 {
             self.delegated.remove(&id);

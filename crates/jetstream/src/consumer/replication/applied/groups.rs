@@ -128,7 +128,7 @@ impl AppliedConsumers {
         self.groups.has_changed = true;
     }
 
-    /// Appends the groups. Without any it appends nothing, so that checkpoints stay as released versions wrote them.
+    /// Appends the groups. Without any it appends nothing, so that such checkpoints keep their earlier encoding.
     pub(crate) fn encode_groups(&self, out: &mut Vec<u8>) {
         for (id, group) in &self.groups.by_consumer {
             put(out, u64::from(*id));

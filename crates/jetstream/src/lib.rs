@@ -12,6 +12,7 @@ pub mod batching;
 pub mod clock;
 pub mod codec;
 pub mod command;
+mod compat;
 pub mod consumer;
 pub mod direct;
 pub mod effect;

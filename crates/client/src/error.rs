@@ -95,6 +95,10 @@ pub enum RequestError {
     /// The connection was lost before the reply arrived. The request may or may not have been delivered.
     #[error("the connection was lost before the reply arrived")]
     Disconnected,
+    /// The user may not publish the request, with the server's text. Only an
+    /// [`Interceptor`](crate::jetstream::Interceptor) returns this; otherwise such a request times out.
+    #[error("{0}")]
+    Forbidden(String),
 }
 
 /// An error from a flush.

@@ -8,7 +8,8 @@ use natterjack_client::jetstream::object_store::{
     self, GetObjectError, ObjectInfoError, ObjectMeta, PutObjectError,
 };
 use natterjack_client::jetstream::stream::Storage;
-use natterjack_client::{Client, JetStream};
+use natterjack_client::jetstream::{Interceptor, PendingResponse};
+use natterjack_client::{Client, JetStream, RequestError};
 use tokio::io::AsyncReadExt;
 
 use crate::support::Server;
@@ -79,6 +80,76 @@ async fn keys_are_created_changed_and_deleted() {
         store.put("a b", "").await,
         Err(kv::PutError::InvalidKey(_))
     ));
+}
+
+#[tokio::test]
+async fn purging_a_deleted_key_spares_a_later_value() {
+    let server = Server::start();
+    let store = bucket(&server, 5).await;
+    store.put("a", "old").await.unwrap();
+    store.delete("a").await.unwrap();
+    let marker = store.entry("a").await.unwrap().unwrap();
+    store.put("a", "new").await.unwrap();
+    for (keeps_marker, left) in [(true, 2), (false, 1)] {
+        store.purge_history(&marker, keeps_marker).await.unwrap();
+        assert_eq!(store.history("a").await.unwrap().len(), left);
+    }
+    assert_eq!(store.get("a").await.unwrap().unwrap(), "new");
+}
+
+/// Forbids the gets that go to a stream's leader.
+#[derive(Debug)]
+struct OnlyDirectGets;
+
+impl Interceptor for OnlyDirectGets {
+    fn intercept<'a>(
+        &'a self,
+        subject: &'a str,
+        _: &'a [u8],
+        response: PendingResponse<'a>,
+    ) -> PendingResponse<'a> {
+        assert!(!subject.contains("STREAM.INFO"), "{subject}");
+        if subject.contains("STREAM.MSG.GET") {
+            return Box::pin(async { Err(RequestError::Forbidden("no".into())) });
+        }
+        response
+    }
+}
+
+#[tokio::test]
+async fn a_bound_bucket_needs_no_lookup_and_leaves_no_consumer() {
+    let server = Server::start();
+    let created = bucket(&server, 5).await;
+    let js = JetStream::new(Client::connect(server.url()).await.unwrap()).short_lived();
+    let missing = js.bind_key_value("other").unwrap().get("a").await;
+    assert!(missing.unwrap_err().to_string().contains("stream not found"));
+    let store = js
+        .with_interceptor(OnlyDirectGets)
+        .bind_key_value("settings")
+        .unwrap();
+    // More than one batch.
+    for number in 0..600 {
+        store.put(number.to_string(), "x").await.unwrap();
+    }
+    assert_eq!(store.get("7").await.unwrap().unwrap(), "x");
+    assert_eq!(store.get("none").await.unwrap(), None);
+    let entries = store.entries(">", kv::Start::Revision(11)).await.unwrap();
+    assert!(entries.iter().map(|entry| entry.revision).eq(11..=600));
+    assert_eq!(created.status().await.unwrap().info.state.consumer_count, 0);
+}
+
+#[tokio::test]
+async fn chunks_fit_the_payload_limit() {
+    let server = Server::configured("max_payload: 4096");
+    let js = JetStream::new(Client::connect(server.url()).await.unwrap());
+    let config = object_store::Config {
+        bucket: "files".into(),
+        ..Default::default()
+    };
+    let store = js.create_object_store(&config).await.unwrap();
+    let data = vec![7; 10_000];
+    assert_eq!(store.put("a", &mut data.as_slice()).await.unwrap().chunks, 3);
+    assert_eq!(store.get("a").await.unwrap().bytes().await.unwrap(), data);
 }
 
 #[tokio::test]

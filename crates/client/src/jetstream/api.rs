@@ -1,5 +1,7 @@
 //! Generic JetStream API plumbing: sends requests, parses responses and errors, and follows paging.
 
+pub(super) mod interceptor;
+
 use std::borrow::Cow;
 use std::collections::HashSet;
 
@@ -9,6 +11,7 @@ use natterjack_jsapi::{ApiError, subjects};
 
 use super::JetStream;
 use super::error::{ApiRequestError, CallError};
+use crate::message::Message;
 use crate::publish::outgoing;
 
 /// An API response: an error, or the fields of `T` in the same JSON object.
@@ -162,14 +165,20 @@ impl JetStream {
 
     /// Sends a request to `call`, e.g. `STREAM.INFO.ORDERS`, and returns the response body.
     pub(super) async fn call_raw(&self, call: &str, body: &[u8]) -> Result<bytes::Bytes, CallError> {
+        Ok(self.exchange(call, body).await?.payload().clone())
+    }
+
+    /// Sends a request to `call`, and returns the whole response.
+    pub(super) async fn exchange(&self, call: &str, body: &[u8]) -> Result<Message, CallError> {
         let subject = format!("{}{call}", self.prefix);
         let sent = self
             .client
             .start_request(outgoing(&subject, None, &[], body), None)
             .await;
         let pending = sent.map_err(|error| CallError::Request(error.into()))?;
-        let response = pending.wait(self.timeout).await.map_err(CallError::Request)?;
-        Ok(response.payload().clone())
+        self.response(&subject, body, pending)
+            .await
+            .map_err(CallError::Request)
     }
 
     /// Sends a request to `call` and parses the response.

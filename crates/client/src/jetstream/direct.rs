@@ -7,8 +7,8 @@ use natterjack_jsapi::headers::{
     LAST_SEQUENCE, NUM_PENDING, SEQUENCE, STREAM, SUBJECT, TIME_STAMP, UP_TO_SEQUENCE,
 };
 use natterjack_jsapi::request::MsgGet;
+use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, GoTime, json};
-use natterjack_proto::headers;
 use tokio::time::timeout;
 
 use super::JetStream;
@@ -16,8 +16,8 @@ use super::api::validate_name;
 use super::context::StoredMessage;
 use super::error::{CallError, GetMessageError};
 use crate::error::RequestError;
+use crate::headers::HeaderBlock;
 use crate::message::Message;
-use crate::publish::outgoing;
 use crate::subscription::Subscription;
 
 /// Headers that the server adds to direct get replies.
@@ -43,7 +43,79 @@ pub struct DirectBatch {
     ended: bool,
 }
 
+/// Which server a bucket asks for single messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadFrom {
+    Leader,
+    AnyReplica,
+    /// For a stream that has not been looked up.
+    LeaderIfPermitted,
+}
+
+impl ReadFrom {
+    pub(super) const fn of(config: &StreamConfig) -> Self {
+        if config.allow_direct {
+            Self::AnyReplica
+        } else {
+            Self::Leader
+        }
+    }
+
+    /// Whether `error` says that there is no such message. A stream that is missing too is an error only if no lookup
+    /// could have reported that.
+    pub(super) fn is_absent(self, error: &GetMessageError) -> bool {
+        error.api().is_some_and(|error| match self {
+            Self::Leader | Self::AnyReplica => error.code == 404,
+            Self::LeaderIfPermitted => error.err_code == natterjack_jsapi::errors::NO_MESSAGE_FOUND.err_code,
+        })
+    }
+}
+
 impl JetStream {
+    /// Gets a stored message from the leader, whose answer is never stale. Uses a direct get instead if the account does not
+    /// import that call, or an [`Interceptor`](super::Interceptor) reports that the user may not make it.
+    ///
+    /// # Errors
+    /// [`GetMessageError`]; that of the leader's call if the stream serves no direct gets.
+    pub async fn get_message_or_direct(
+        &self,
+        stream: &str,
+        which: &MsgGet,
+    ) -> Result<StoredMessage, GetMessageError> {
+        let refusal = match self.get_message(stream, which).await {
+            Err(GetMessageError::Request(
+                error @ (RequestError::NoResponders | RequestError::Forbidden(_)),
+            )) => error,
+            other => return other,
+        };
+        match self.get_from_replica(stream, which).await {
+            Err(GetMessageError::Request(error)) if !matches!(error, RequestError::Forbidden(_)) => {
+                Err(refusal.into())
+            }
+            other => other,
+        }
+    }
+
+    pub(super) async fn read(
+        &self,
+        from: ReadFrom,
+        stream: &str,
+        which: &MsgGet,
+    ) -> Result<StoredMessage, GetMessageError> {
+        match from {
+            ReadFrom::Leader => self.get_message(stream, which).await,
+            ReadFrom::AnyReplica => self.get_from_replica(stream, which).await,
+            ReadFrom::LeaderIfPermitted => self.get_message_or_direct(stream, which).await,
+        }
+    }
+
+    async fn get_from_replica(&self, stream: &str, which: &MsgGet) -> Result<StoredMessage, GetMessageError> {
+        match which.last_by_subj.as_str() {
+            "" => self.direct_get(stream, which).await,
+            subject => self.direct_get_last(stream, subject).await,
+        }
+    }
+
     /// Gets a stored message from any replica. A lagging replica may not have the newest messages.
     ///
     /// # Errors
@@ -68,13 +140,7 @@ impl JetStream {
     }
 
     async fn direct(&self, call: &str, body: &[u8]) -> Result<StoredMessage, CallError> {
-        let subject = format!("{}{call}", self.prefix);
-        let sent = self
-            .client
-            .start_request(outgoing(&subject, None, &[], body), None)
-            .await;
-        let pending = sent.map_err(|error| CallError::Request(error.into()))?;
-        let response = pending.wait(self.timeout).await.map_err(CallError::Request)?;
+        let response = self.exchange(call, body).await?;
         match response.status() {
             None => to_stored_message(&response),
             Some((code, text)) => Err(status_error(code, &text)),
@@ -200,16 +266,22 @@ fn status_error(code: u16, text: &str) -> CallError {
 
 /// Converts a direct get reply to a stored message, removing the headers that the server added.
 fn to_stored_message(message: &Message) -> Result<StoredMessage, CallError> {
+    let mut fields: Vec<(&[u8], &[u8])> = message.headers().iter().collect();
+    // The server appends its headers, so earlier ones of the same name belong to the message.
+    let added = SERVER_HEADERS.map(|name| {
+        let at = fields.iter().rposition(|(other, _)| *other == name.as_bytes());
+        (name, at.map(|at| String::from_utf8_lossy(fields.remove(at).1)))
+    });
     let field = |name: &str| {
-        let missing = || CallError::Answer(format!("no {name} header"));
-        message.header(name).ok_or_else(missing)
+        let value = added
+            .iter()
+            .find(|(other, _)| *other == name)
+            .and_then(|(_, value)| value.as_deref());
+        value.ok_or_else(|| CallError::Answer(format!("no {name} header")))
     };
-    let is_added = |name: &[u8]| SERVER_HEADERS.iter().any(|added| added.as_bytes() == name);
-    let block = message.headers();
-    let mut kept = Vec::new();
-    if block.iter().any(|(name, _)| !is_added(name)) {
-        block.copy_without(&mut kept, is_added);
-        headers::finish(&mut kept);
+    let mut kept = HeaderBlock::new();
+    for (name, value) in fields {
+        kept.push_received(name, value);
     }
     Ok(StoredMessage {
         subject: field(SUBJECT)?.to_owned(),
@@ -218,7 +290,7 @@ fn to_stored_message(message: &Message) -> Result<StoredMessage, CallError> {
             .map_err(|_| CallError::Answer("invalid sequence header".into()))?,
         time: GoTime::parse(field(TIME_STAMP)?).map_err(CallError::Answer)?,
         payload: message.payload().clone(),
-        headers: kept,
+        headers: kept.to_bytes(),
     })
 }
 
@@ -245,5 +317,9 @@ mod tests {
         );
         assert!(plain.headers.is_empty());
         assert_eq!(read("A: 1\r\n").headers, b"NATS/1.0\r\nA: 1\r\n\r\n");
+        // A message that a stream has republished has such headers of its own.
+        let republished = read("Nats-Subject: b\r\nNats-Sequence: 2\r\n");
+        assert_eq!((republished.subject.as_str(), republished.seq), ("a", 7));
+        assert_eq!(republished.headers().get(SUBJECT), Some(&b"b"[..]));
     }
 }

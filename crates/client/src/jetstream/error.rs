@@ -144,6 +144,9 @@ pub enum PublishError {
     /// The connection was lost before the ack arrived. The message may or may not be stored.
     #[error("the connection was lost before the acknowledgement")]
     Disconnected,
+    /// As [`RequestError::Forbidden`].
+    #[error("{0}")]
+    Forbidden(String),
     /// The limit of outstanding acks was reached, and none arrived in time.
     #[error("too many publishes are awaiting acknowledgement")]
     TooManyInFlight,
@@ -162,6 +165,7 @@ impl From<RequestError> for PublishError {
             RequestError::NoResponders => Self::NoStream,
             RequestError::Timeout(timeout) => Self::Timeout(timeout),
             RequestError::Disconnected => Self::Disconnected,
+            RequestError::Forbidden(text) => Self::Forbidden(text),
         }
     }
 }

@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 use crate::client::Client;
 use crate::limits;
 
+pub use api::interceptor::{Interceptor, PendingResponse};
 pub use batch::Batch;
 pub use context::StoredMessage;
 pub use delivery::{Delivery, DeliveryInfo};
@@ -77,6 +78,9 @@ pub struct JetStream {
     max_in_flight: usize,
     /// Number of retries for a publish that had no responders, and the delay before each.
     retries: (u32, Duration),
+    interceptor: Option<Arc<dyn Interceptor>>,
+    /// Whether [`Ordered`] names its consumers, does not wait for a tier, and deletes them after the last stored message.
+    is_short_lived: bool,
 }
 
 impl JetStream {
@@ -90,6 +94,8 @@ impl JetStream {
             in_flight: Arc::new(Semaphore::new(limits::PUBLISHES_IN_FLIGHT)),
             max_in_flight: limits::PUBLISHES_IN_FLIGHT,
             retries: (limits::PUBLISH_RETRIES, limits::PUBLISH_RETRY_WAIT),
+            interceptor: None,
+            is_short_lived: false,
         }
     }
 
@@ -126,6 +132,16 @@ impl JetStream {
     #[must_use]
     pub const fn with_publish_retries(mut self, times: u32, wait: Duration) -> Self {
         self.retries = (times, wait);
+        self
+    }
+
+    /// Suits reads of stored data to a program that somebody waits for and that then exits, such as a command line tool.
+    /// Histories, listings and downloads fail during an outage instead of waiting, for example with
+    /// [`TierUnavailable`](error::PullError::TierUnavailable), and delete their consumer before they return. Ordered consumers
+    /// have names, so permissions can restrict their filters.
+    #[must_use]
+    pub const fn short_lived(mut self) -> Self {
+        self.is_short_lived = true;
         self
     }
 

@@ -4,11 +4,13 @@
 //! consecutive. On a gap, a missed heartbeat or a lost consumer, it is deleted in the background and replaced by a new
 //! consumer that starts after the last stream sequence returned.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy};
+use natterjack_subject::names::nuid;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::JetStream;
@@ -49,6 +51,8 @@ pub struct Ordered {
 struct ActiveConsumer {
     name: String,
     messages: Messages,
+    /// The rest of a batch that `fetch_stored` has received.
+    fetched: VecDeque<Delivery>,
     /// Consumer sequence of the last delivery.
     delivered: u64,
 }
@@ -137,19 +141,13 @@ impl Ordered {
                 return Some(Err(error));
             }
             let current = self.current.as_mut()?;
-            match current.messages.next().await? {
-                Ok(delivery) => {
-                    let Ok(info) = delivery.info() else { continue };
-                    if info.consumer_seq != current.delivered + 1 {
-                        self.discard_consumer();
-                        continue;
-                    }
-                    current.delivered = info.consumer_seq;
-                    self.seen = Some(info.stream_seq);
-                    self.is_current |= info.pending == 0;
-                    self.failures = 0;
-                    return Some(Ok(delivery));
-                }
+            let next = match current.fetched.pop_front() {
+                Some(delivery) => Ok(delivery),
+                None => current.messages.next().await?,
+            };
+            match next {
+                Ok(delivery) if self.accept(&delivery) => return Some(Ok(delivery)),
+                Ok(_) => {}
                 Err(PullError::Send(error)) => return Some(Err(PullError::Send(error).into())),
                 // The consumer was deleted or lost, missed heartbeats, or dropped messages. Its replacement resumes at
                 // the same position.
@@ -158,9 +156,60 @@ impl Ordered {
         }
     }
 
+    /// Records `delivery` if it is the next in order. Discards the consumer after a gap.
+    fn accept(&mut self, delivery: &Delivery) -> bool {
+        let (Some(current), Ok(info)) = (&mut self.current, delivery.info()) else {
+            return false;
+        };
+        if info.consumer_seq != current.delivered + 1 {
+            self.discard_consumer();
+            return false;
+        }
+        current.delivered = info.consumer_seq;
+        self.seen = Some(info.stream_seq);
+        self.is_current |= info.pending == 0;
+        self.failures = 0;
+        true
+    }
+
+    /// Like `next_stored`, with pulls that do not wait.
+    async fn fetch_stored(&mut self) -> Result<Option<Delivery>, OrderedError> {
+        while !self.is_current {
+            let Some(current) = &mut self.current else {
+                if self.failures >= FAILURES_MAX {
+                    return Err(PullError::HeartbeatMissed.into());
+                }
+                self.failures += 1;
+                self.is_current = self.recreate().await?.num_pending == 0;
+                continue;
+            };
+            if current.fetched.is_empty() {
+                let consumer = self.js.pull_consumer(&self.stream, &current.name)?;
+                current.fetched = consumer.fetch_no_wait(self.options.max_messages).await?.into();
+            }
+            match current.fetched.pop_front() {
+                Some(delivery) if self.accept(&delivery) => return Ok(Some(delivery)),
+                Some(_) => {}
+                // The remaining messages were removed, or lost on their way. A new consumer tells which.
+                None => self.discard_consumer(),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ends a read of stored messages. A consumer that is not deleted expires after its inactive threshold.
+    pub(super) async fn finish(self) {
+        if self.js.is_short_lived {
+            drop(self.close().await);
+        }
+    }
+
     /// Returns the next message that existed when the consumer was created, or `None` after the last one. Tolerates
-    /// short server outages.
+    /// short server outages, unless the context is [`short_lived`](JetStream::short_lived).
     pub async fn next_stored(&mut self) -> Option<Result<Delivery, OrderedError>> {
+        if self.js.is_short_lived {
+            return self.fetch_stored().await.transpose();
+        }
         let idle_delay = IDLE_CHECK_DELAY.max(self.js.timeout * 2);
         while !self.is_current {
             match timeout(idle_delay, self.next()).await {
@@ -214,13 +263,14 @@ impl Ordered {
     }
 
     async fn recreate(&mut self) -> Result<ConsumerInfo, OrderedError> {
-        let info = match self.seen {
-            None => self.js.create_consumer(&self.stream, &self.config).await?,
-            Some(seen) => {
-                let config = resume_config(&self.config, seen);
-                self.js.create_consumer(&self.stream, &config).await?
-            }
+        let mut config = match self.seen {
+            None => self.config.clone(),
+            Some(seen) => resume_config(&self.config, seen),
         };
+        if self.js.is_short_lived {
+            config.name = nuid(&mut rand::random);
+        }
+        let info = self.js.create_consumer(&self.stream, &config).await?;
         let messages = self
             .js
             .pull_consumer(&self.stream, &info.name)?
@@ -228,6 +278,7 @@ impl Ordered {
         self.current = Some(ActiveConsumer {
             name: info.name.clone(),
             messages,
+            fetched: VecDeque::new(),
             delivered: 0,
         });
         Ok(info)

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::api::api_error;
 use super::error::PublishError;
 use super::{JetStream, PubAck};
+use crate::error::RequestError;
 use crate::event::Event;
 use crate::headers::{HeaderBlock, HeaderError};
 use crate::publish::outgoing;
@@ -164,17 +165,15 @@ impl JetStream {
         options: &PublishOptions,
     ) -> Result<PubAck, PublishError> {
         let headers = options.header_bytes()?;
-        let mut left = self.retries.0;
+        let (subject, payload, mut left) = (subject.as_ref(), payload.as_ref(), self.retries.0);
         loop {
-            let pending = self
-                .publish_bytes(subject.as_ref(), payload.as_ref(), &headers)
-                .await?;
-            match pending.wait().await {
-                Err(PublishError::NoStream) if left > 0 => {
+            let pending = self.start_publish(subject, payload, &headers).await?;
+            match self.response(subject, payload, pending).await {
+                Err(RequestError::NoResponders) if left > 0 => {
                     left -= 1;
                     sleep(self.retries.1).await;
                 }
-                other => return other,
+                response => return parse_ack(response?.payload()),
             }
         }
     }
@@ -200,15 +199,23 @@ impl JetStream {
         payload: &[u8],
         headers: &[u8],
     ) -> Result<PendingAck, PublishError> {
+        Ok(PendingAck {
+            reply: Some(self.start_publish(subject, payload, headers).await?),
+            timeout: self.timeout,
+        })
+    }
+
+    async fn start_publish(
+        &self,
+        subject: &str,
+        payload: &[u8],
+        headers: &[u8],
+    ) -> Result<PendingReply, PublishError> {
         let Ok(Ok(permit)) = timeout(self.timeout, Arc::clone(&self.in_flight).acquire_owned()).await else {
             return Err(PublishError::TooManyInFlight);
         };
         let message = outgoing(subject, None, headers, payload);
-        let reply = self.client.start_request(message, Some(permit)).await?;
-        Ok(PendingAck {
-            reply: Some(reply),
-            timeout: self.timeout,
-        })
+        Ok(self.client.start_request(message, Some(permit)).await?)
     }
 
     /// Waits until no acknowledgement is outstanding. Await a [`PendingAck`] for its result; a failure that nobody awaits

@@ -28,14 +28,15 @@ use natterjack_proto::Headers;
 
 use super::JetStream;
 use super::context::StoredMessage;
-use super::error::{GetMessageError, PublishError, StreamInfoError};
+use super::direct::ReadFrom;
+use super::error::{GetMessageError, PublishError, PurgeStreamError, StreamInfoError};
 use super::message::ttl_text;
 use super::publish::PublishOptions;
 
 pub(super) use bucket::is_valid_bucket_name;
 pub use bucket::{Config, Status};
 pub use error::{BucketError, CreateError, EntryError, PurgeDeletesError, PutError, UpdateError, WatchError};
-pub use watch::{Keys, Watch};
+pub use watch::{Keys, Start, Watch, WatchOptions};
 
 /// The operation that an entry records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,9 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(super) fn of(headers: Headers<'_>) -> Self {
+    /// The operation that a bucket's message with these headers records.
+    #[must_use]
+    pub fn of(headers: Headers<'_>) -> Self {
         match (headers.get(KV_OPERATION), headers.get(MARKER_REASON)) {
             (Some(b"DEL"), _) | (None, Some(b"Remove")) => Self::Delete,
             (Some(b"PURGE"), _) | (None, Some(_)) => Self::Purge,
@@ -89,7 +92,7 @@ pub struct Store {
     prefix: String,
     /// Subject prefix for writing keys. Differs from `prefix` in another domain or for a mirror.
     put_prefix: String,
-    allow_direct: bool,
+    read_from: ReadFrom,
 }
 
 fn is_valid_key(key: &str, wildcards: bool) -> bool {
@@ -105,7 +108,8 @@ fn is_valid_key(key: &str, wildcards: bool) -> bool {
 /// Whether a publish failed because the key's revision was not the expected one.
 fn is_conflict(error: &PublishError) -> bool {
     matches!(error, PublishError::Api(error)
-        if error.err_code == errors::stream_wrong_last_sequence(0).err_code)
+        if error.err_code == errors::stream_wrong_last_sequence(0).err_code
+            || error.err_code == errors::STREAM_WRONG_LAST_SEQUENCE_CONSTANT.err_code)
 }
 
 impl Store {
@@ -128,6 +132,14 @@ impl Store {
     pub async fn status(&self) -> Result<Status, StreamInfoError> {
         let info = self.js.stream_info(&self.stream).await?;
         Ok(Status::new(self.bucket.clone(), info))
+    }
+
+    /// The subject under which the backing stream stores `key`.
+    ///
+    /// # Errors
+    /// [`InvalidKey`].
+    pub fn subject(&self, key: &str) -> Result<String, InvalidKey> {
+        Ok(format!("{}{}", self.prefix, self.validate_key(key)?))
     }
 
     fn validate_key<'a>(&self, key: &'a str) -> Result<&'a str, InvalidKey> {
@@ -326,17 +338,12 @@ impl Store {
     /// # Errors
     /// [`EntryError`].
     pub async fn entry(&self, key: impl AsRef<str>) -> Result<Option<Entry>, EntryError> {
-        let key = self.validate_key(key.as_ref())?;
-        let subject = format!("{}{key}", self.prefix);
-        let found = if self.allow_direct {
-            self.js.direct_get_last(&self.stream, &subject).await
-        } else {
-            let which = MsgGet {
-                last_by_subj: subject,
-                ..MsgGet::default()
-            };
-            self.js.get_message(&self.stream, &which).await
+        let key = key.as_ref();
+        let which = MsgGet {
+            last_by_subj: self.subject(key)?,
+            ..MsgGet::default()
         };
+        let found = self.js.read(self.read_from, &self.stream, &which).await;
         self.to_entry(key, found)
     }
 
@@ -354,11 +361,7 @@ impl Store {
             seq: revision,
             ..MsgGet::default()
         };
-        let found = if self.allow_direct {
-            self.js.direct_get(&self.stream, &which).await
-        } else {
-            self.js.get_message(&self.stream, &which).await
-        };
+        let found = self.js.read(self.read_from, &self.stream, &which).await;
         self.to_entry(key, found)
     }
 
@@ -368,7 +371,7 @@ impl Store {
         found: Result<StoredMessage, GetMessageError>,
     ) -> Result<Option<Entry>, EntryError> {
         let message = match found {
-            Err(GetMessageError::Api(error)) if error.code == 404 => return Ok(None),
+            Err(error) if self.read_from.is_absent(&error) => return Ok(None),
             other => other?,
         };
         let is_same = message.subject.strip_prefix(&self.prefix) == Some(key);
@@ -391,23 +394,34 @@ impl Store {
     /// [`PurgeDeletesError`].
     pub async fn purge_deletes(&self, older_than: Duration) -> Result<usize, PurgeDeletesError> {
         let limit = super::timestamp(std::time::SystemTime::now() - older_than);
-        let mut deleted = Vec::new();
-        let mut watch = self.watch_all().await?;
-        while let Some(entry) = watch.next_stored().await {
-            let entry = entry?;
-            if entry.operation != Operation::Put {
-                deleted.push(entry);
-            }
-        }
-        for entry in &deleted {
-            let which = Purge {
-                filter: format!("{}{}", self.prefix, entry.key),
-                keep: u64::from(entry.created > limit),
-                ..Purge::default()
-            };
-            self.js.purge_stream(&self.stream, &which).await?;
+        let options = WatchOptions {
+            start: Start::Latest,
+            without_values: true,
+        };
+        let mut deleted = self.entries(">", options).await?;
+        deleted.retain(|entry| entry.operation != Operation::Put);
+        for marker in &deleted {
+            self.purge_history(marker, marker.created > limit).await?;
         }
         Ok(deleted.len())
+    }
+
+    /// Purges the revisions of a key that precede `entry`, and `entry` itself unless `keeps_entry`. Later revisions stay,
+    /// so this is safe while others write the key.
+    ///
+    /// # Errors
+    /// [`PurgeStreamError`].
+    pub async fn purge_history(&self, entry: &Entry, keeps_entry: bool) -> Result<(), PurgeStreamError> {
+        let which = Purge {
+            filter: format!("{}{}", self.prefix, entry.key),
+            seq: entry.revision.saturating_add(u64::from(!keeps_entry)),
+            ..Purge::default()
+        };
+        // Nothing precedes sequence 1, and 0 would purge everything.
+        if which.seq > 1 {
+            self.js.purge_stream(&self.stream, &which).await?;
+        }
+        Ok(())
     }
 }
 
@@ -417,12 +431,32 @@ impl Store {
 pub struct InvalidKey(pub String);
 
 impl JetStream {
-    fn key_value(&self, bucket: &str, info: &StreamInfo) -> Store {
-        let own = format!("$KV.{bucket}.");
-        let (mut prefix, mut put_prefix) = (own.clone(), own.clone());
-        if self.prefix.as_ref() != natterjack_jsapi::subjects::API_PREFIX {
-            put_prefix = format!("{}{own}", self.prefix);
+    /// Returns a handle to a bucket without looking it up, for users who may not read its stream's info. It reads keys
+    /// as [`get_message_or_direct`](Self::get_message_or_direct) does, and is not for mirrors.
+    ///
+    /// # Errors
+    /// [`BucketError::InvalidName`] if no stream can have that name.
+    pub fn bind_key_value(&self, bucket: &str) -> Result<Store, BucketError> {
+        super::api::validate_name(bucket).map_err(|_| BucketError::InvalidName(bucket.to_owned()))?;
+        Ok(self.unchecked_key_value(bucket))
+    }
+
+    fn unchecked_key_value(&self, bucket: &str) -> Store {
+        let prefix = format!("$KV.{bucket}.");
+        let is_local = self.prefix.as_ref() == natterjack_jsapi::subjects::API_PREFIX;
+        Store {
+            js: self.clone(),
+            bucket: bucket.to_owned(),
+            stream: format!("KV_{bucket}"),
+            put_prefix: format!("{}{prefix}", if is_local { "" } else { &self.prefix }),
+            prefix,
+            read_from: ReadFrom::LeaderIfPermitted,
         }
+    }
+
+    fn key_value(&self, bucket: &str, info: &StreamInfo) -> Store {
+        let mut store = self.unchecked_key_value(bucket);
+        store.read_from = ReadFrom::of(&info.config);
         // Writes to a mirror go to its origin bucket, and mirrored messages keep the origin's subjects.
         if let Some(mirror) = &info.config.mirror {
             let origin = mirror.name.strip_prefix("KV_").unwrap_or(&mirror.name);
@@ -432,21 +466,14 @@ impl JetStream {
                 .as_ref()
                 .filter(|external| !external.api.is_empty())
             {
-                Some(external) => put_prefix = format!("{}.{origin}", external.api),
-                None => put_prefix.clone_from(&origin),
+                Some(external) => store.put_prefix = format!("{}.{origin}", external.api),
+                None => store.put_prefix.clone_from(&origin),
             }
             if mirror.subject_transforms.is_empty() {
-                prefix = origin;
+                store.prefix = origin;
             }
         }
-        Store {
-            js: self.clone(),
-            bucket: bucket.to_owned(),
-            stream: info.config.name.clone(),
-            prefix,
-            put_prefix,
-            allow_direct: info.config.allow_direct,
-        }
+        store
     }
 }
 
@@ -463,6 +490,14 @@ mod tests {
             assert!(!is_valid_key(bad, false), "{bad}");
         }
         assert!(is_valid_key("a.*.>", true));
+    }
+
+    #[test]
+    fn a_write_in_flight_is_a_conflict_too() {
+        let is_conflict = |error| is_conflict(&PublishError::Api(error));
+        assert!(is_conflict(errors::stream_wrong_last_sequence(3)));
+        assert!(is_conflict(errors::STREAM_WRONG_LAST_SEQUENCE_CONSTANT));
+        assert!(!is_conflict(errors::STREAM_NOT_FOUND));
     }
 
     #[test]

@@ -22,13 +22,45 @@ pub struct Watch {
 #[derive(Debug)]
 pub struct Keys(Watch);
 
+/// The first entries that a watcher yields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Start {
+    /// The latest entry of each key.
+    #[default]
+    Latest,
+    /// All stored entries.
+    All,
+    /// None of the stored entries.
+    New,
+    /// The entries from this revision on.
+    Revision(u64),
+}
+
+/// Options for [`Store::watch_with`] and [`Store::entries`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WatchOptions {
+    /// Where to start.
+    pub start: Start,
+    /// Whether entries have an empty value, which saves its transfer.
+    pub without_values: bool,
+}
+
+impl From<Start> for WatchOptions {
+    fn from(start: Start) -> Self {
+        Self {
+            start,
+            without_values: false,
+        }
+    }
+}
+
 impl Store {
     /// Watches a key for new changes. The key may contain wildcards.
     ///
     /// # Errors
     /// [`WatchError`].
     pub async fn watch(&self, key: impl AsRef<str>) -> Result<Watch, WatchError> {
-        self.watch_from([key], DeliverPolicy::New, 0, false).await
+        self.watch_with([key], Start::New).await
     }
 
     /// Watches several keys for new changes. The keys may contain wildcards.
@@ -39,7 +71,7 @@ impl Store {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Watch, WatchError> {
-        self.watch_from(keys, DeliverPolicy::New, 0, false).await
+        self.watch_with(keys, Start::New).await
     }
 
     /// Yields the latest entry of each matching key, then all changes.
@@ -47,8 +79,7 @@ impl Store {
     /// # Errors
     /// [`WatchError`].
     pub async fn watch_with_history(&self, key: impl AsRef<str>) -> Result<Watch, WatchError> {
-        self.watch_from([key], DeliverPolicy::LastPerSubject, 0, false)
-            .await
+        self.watch_with([key], Start::Latest).await
     }
 
     /// Yields the latest entry of each key that matches any of `keys`, then all changes.
@@ -59,8 +90,7 @@ impl Store {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Watch, WatchError> {
-        self.watch_from(keys, DeliverPolicy::LastPerSubject, 0, false)
-            .await
+        self.watch_with(keys, Start::Latest).await
     }
 
     /// Watches all keys, starting at `revision`.
@@ -80,8 +110,7 @@ impl Store {
         key: impl AsRef<str>,
         revision: u64,
     ) -> Result<Watch, WatchError> {
-        self.watch_from([key], DeliverPolicy::ByStartSequence, revision.max(1), false)
-            .await
+        self.watch_with([key], Start::Revision(revision)).await
     }
 
     /// Yields the latest entry of every key, then all changes.
@@ -97,11 +126,24 @@ impl Store {
     /// # Errors
     /// [`WatchError`].
     pub async fn history(&self, key: impl AsRef<str>) -> Result<Vec<Entry>, WatchError> {
-        let mut watch = self.watch_from([key], DeliverPolicy::All, 0, false).await?;
+        self.entries(key, Start::All).await
+    }
+
+    /// Returns the stored entries of the keys that match `filter`, oldest first, including delete markers.
+    ///
+    /// # Errors
+    /// [`WatchError`].
+    pub async fn entries(
+        &self,
+        filter: impl AsRef<str>,
+        options: impl Into<WatchOptions>,
+    ) -> Result<Vec<Entry>, WatchError> {
+        let mut watch = self.watch_with([filter], options).await?;
         let mut entries = Vec::new();
         while let Some(entry) = watch.next_stored().await {
             entries.push(entry?);
         }
+        watch.ordered.finish().await;
         Ok(entries)
     }
 
@@ -121,19 +163,29 @@ impl Store {
         &self,
         filters: impl IntoIterator<Item = K>,
     ) -> Result<Keys, WatchError> {
-        let watch = self
-            .watch_from(filters, DeliverPolicy::LastPerSubject, 0, true)
-            .await?;
-        Ok(Keys(watch))
+        let options = WatchOptions {
+            start: Start::Latest,
+            without_values: true,
+        };
+        Ok(Keys(self.watch_with(filters, options).await?))
     }
 
-    async fn watch_from<K: AsRef<str>>(
+    /// Watches the keys that match any of `keys`, which may contain wildcards.
+    ///
+    /// # Errors
+    /// [`WatchError`].
+    pub async fn watch_with<K: AsRef<str>>(
         &self,
         keys: impl IntoIterator<Item = K>,
-        deliver_policy: DeliverPolicy,
-        opt_start_seq: u64,
-        headers_only: bool,
+        options: impl Into<WatchOptions>,
     ) -> Result<Watch, WatchError> {
+        let options = options.into();
+        let (deliver_policy, opt_start_seq) = match options.start {
+            Start::Latest => (DeliverPolicy::LastPerSubject, 0),
+            Start::All => (DeliverPolicy::All, 0),
+            Start::New => (DeliverPolicy::New, 0),
+            Start::Revision(revision) => (DeliverPolicy::ByStartSequence, revision.max(1)),
+        };
         let mut filter_subjects = Vec::new();
         for key in keys {
             let key = key.as_ref();
@@ -145,7 +197,7 @@ impl Store {
         let mut config = ConsumerConfig {
             deliver_policy,
             opt_start_seq,
-            headers_only,
+            headers_only: options.without_values,
             ..ConsumerConfig::default()
         };
         if filter_subjects.len() == 1 {

@@ -16,7 +16,11 @@ pub struct Link {
     /// Name of the target bucket.
     pub bucket: String,
     /// Name of the target object; `None` links to the bucket itself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "non_empty",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub name: Option<String>,
 }
 
@@ -42,7 +46,7 @@ pub struct ObjectMeta {
     pub metadata: BTreeMap<String, String>,
     /// Headers, each with its values.
     pub headers: BTreeMap<String, Vec<String>>,
-    /// Maximum chunk size in bytes; 128 KiB by default.
+    /// Maximum chunk size in bytes; 128 KiB by default, and at most the server's `max_payload`.
     pub chunk_size: Option<usize>,
 }
 
@@ -96,6 +100,7 @@ pub struct ObjectInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<ObjectOptions>,
     /// Name of the bucket.
+    #[serde(default)]
     pub bucket: String,
     /// Unique ID of this version of the object, used in the subject of its chunks.
     #[serde(default)]
@@ -115,6 +120,9 @@ pub struct ObjectInfo {
     /// Whether the object was deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
+    /// Fields that another client has written and this one does not know. Updates keep them.
+    #[serde(flatten)]
+    pub other: serde_json::Map<String, serde_json::Value>,
 }
 
 /// Deserializes `null` as the default, because some clients write it for empty values.
@@ -122,6 +130,10 @@ fn or_default<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(
     json: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(json)?.unwrap_or_default())
+}
+
+fn non_empty<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<String>::deserialize(json)?.filter(|text| !text.is_empty()))
 }
 
 mod time {
@@ -192,6 +204,14 @@ mod tests {
         );
         assert!(!written.contains("deleted") && !written.contains("description"));
         assert!(ObjectInfo::read(b"{}", GoTime(5)).is_err());
+    }
+
+    #[test]
+    fn unknown_fields_are_kept_and_an_empty_target_is_the_bucket() {
+        let json = br#"{"name":"a","options":{"link":{"bucket":"b","name":""}},"future":[1]}"#;
+        let info = ObjectInfo::read(json, GoTime(5)).unwrap();
+        assert_eq!(info.link().unwrap().name, None);
+        assert!(serde_json::to_string(&info).unwrap().contains(r#""future":[1]"#));
     }
 
     #[test]

@@ -24,7 +24,8 @@ use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::request::{MsgGet, Purge};
 use natterjack_jsapi::stream::{Compression, Discard, Placement, Storage, StreamConfig, StreamInfo};
 
-use super::error::{GetMessageError, StreamInfoError};
+use super::direct::ReadFrom;
+use super::error::StreamInfoError;
 use super::kv::is_valid_bucket_name;
 use super::ordered::Ordered;
 use super::{ConsumeOptions, JetStream, nanos};
@@ -64,7 +65,7 @@ pub struct ObjectStore {
     js: JetStream,
     bucket: String,
     stream: String,
-    allow_direct: bool,
+    read_from: ReadFrom,
 }
 
 /// Yields changes to objects in order, across reconnects and server restarts. Dropping it stops the watch.
@@ -121,8 +122,23 @@ impl JetStream {
             js: self.clone(),
             bucket: bucket.to_owned(),
             stream: info.config.name.clone(),
-            allow_direct: info.config.allow_direct,
+            read_from: ReadFrom::of(&info.config),
         }
+    }
+
+    /// Returns a handle to an object store without looking it up, for users who may not read its stream's info. It reads
+    /// metadata as [`get_message_or_direct`](Self::get_message_or_direct) does.
+    ///
+    /// # Errors
+    /// [`ObjectStoreError::InvalidName`] if no stream can have that name.
+    pub fn bind_object_store(&self, bucket: &str) -> Result<ObjectStore, ObjectStoreError> {
+        super::api::validate_name(bucket).map_err(|_| ObjectStoreError::InvalidName(bucket.to_owned()))?;
+        Ok(ObjectStore {
+            js: self.clone(),
+            bucket: bucket.to_owned(),
+            stream: format!("OBJ_{bucket}"),
+            read_from: ReadFrom::LeaderIfPermitted,
+        })
     }
 
     /// Creates an object store. Succeeds if it already exists with the same configuration.
@@ -210,18 +226,12 @@ impl ObjectStore {
         if name.is_empty() {
             return Err(ObjectInfoError::InvalidName);
         }
-        let subject = self.meta_subject(name);
-        let found = if self.allow_direct {
-            self.js.direct_get_last(&self.stream, &subject).await
-        } else {
-            let which = MsgGet {
-                last_by_subj: subject,
-                ..MsgGet::default()
-            };
-            self.js.get_message(&self.stream, &which).await
+        let which = MsgGet {
+            last_by_subj: self.meta_subject(name),
+            ..MsgGet::default()
         };
-        let message = match found {
-            Err(GetMessageError::Api(error)) if error.code == 404 => return Ok(None),
+        let message = match self.js.read(self.read_from, &self.stream, &which).await {
+            Err(error) if self.read_from.is_absent(&error) => return Ok(None),
             other => other?,
         };
         Ok(Some(ObjectInfo::read(&message.payload, message.time)?))
@@ -298,6 +308,7 @@ impl ObjectStore {
                 objects.push(info);
             }
         }
+        watch.0.finish().await;
         Ok(objects)
     }
 }

@@ -55,7 +55,11 @@ impl ObjectStore {
         store.open(info).await
     }
 
-    async fn open(&self, info: ObjectInfo) -> Result<Object, GetObjectError> {
+    /// Opens the version of an object of this store that `info` describes. Follows no link.
+    ///
+    /// # Errors
+    /// [`GetObjectError`].
+    pub async fn open(&self, info: ObjectInfo) -> Result<Object, GetObjectError> {
         let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
         if info.size > 0 {
             let config = ConsumerConfig {
@@ -68,6 +72,8 @@ impl ObjectStore {
             };
             let ordered = self.js.ordered(&self.stream, &config, options).await?;
             drop(tokio::spawn(forward_chunks(ordered, info.clone(), sender)));
+        } else if !info.digest.is_empty() && !digest_matches(&info.digest, &Sha256::digest(b"")) {
+            return Err(GetObjectError::Digest);
         }
         Ok(Object {
             info,

@@ -13,10 +13,14 @@ use super::error::{DeleteObjectError, ObjectInfoError, PutObjectError};
 use super::info::digest_text;
 use super::{Link, ObjectInfo, ObjectMeta, ObjectOptions, ObjectStore};
 use crate::jetstream::error::PublishError;
-use crate::jetstream::{PublishMessage, timestamp};
+use crate::jetstream::{PublishOptions, timestamp};
 
 /// Default chunk size in bytes.
 const CHUNK_BYTES: usize = 128 * 1024;
+/// A `max_payload` below this does not make chunks smaller, since the metadata would hardly fit either.
+const CHUNK_BYTES_LOWEST_LIMIT: usize = 1024;
+/// Maximum unacknowledged chunks in flight.
+const WINDOW_CHUNKS: usize = 1024;
 /// Maximum unacknowledged bytes in flight.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
@@ -36,6 +40,8 @@ impl ObjectStore {
         let before = self.info_including_deleted(&meta.name).await?;
         let id = nuid(&mut rand::random);
         let chunk_size = meta.chunk_size.filter(|size| *size > 0).unwrap_or(CHUNK_BYTES);
+        let max_payload = usize::try_from(self.js.client.server_info().max_payload).unwrap_or(0);
+        let chunk_size = chunk_size.min(max_payload.max(CHUNK_BYTES_LOWEST_LIMIT));
         let written = match self.put_chunks(&id, chunk_size, data).await {
             Ok(written) => written,
             Err(error) => {
@@ -83,7 +89,7 @@ impl ObjectStore {
         data: &mut (impl AsyncRead + Unpin),
     ) -> Result<ObjectInfo, PutObjectError> {
         let subject = self.chunk_subject(id);
-        let window = (WINDOW_BYTES / chunk_size).max(1);
+        let window = (WINDOW_BYTES / chunk_size).clamp(1, WINDOW_CHUNKS);
         let (mut waiting, mut hash) = (VecDeque::with_capacity(window), Sha256::new());
         let mut info = ObjectInfo::default();
         let mut chunk = Vec::with_capacity(chunk_size);
@@ -113,12 +119,10 @@ impl ObjectStore {
 
     pub(super) async fn publish_info(&self, info: &ObjectInfo) -> Result<(), PublishError> {
         let json = serde_json::to_vec(info).map_err(|error| PublishError::Answer(error.to_string()))?;
-        let message = PublishMessage::build().payload(json).header(ROLLUP, "sub");
-        let pending = self
-            .js
-            .send_publish(self.meta_subject(&info.name), message)
-            .await?;
-        pending.wait().await.map(drop)
+        let mut options = PublishOptions::default();
+        options.headers.push_valid(ROLLUP, "sub");
+        let subject = self.meta_subject(&info.name);
+        self.js.publish_with(subject, json, &options).await.map(drop)
     }
 
     /// Updates an object's metadata, which may include renaming it.

@@ -22,7 +22,7 @@ static UNEXPECTED: LazyLock<watch::Sender<Option<Violation>>> = LazyLock::new(||
 
 /// The server's text for a forbidden publish or subscription.
 #[derive(Debug, Clone)]
-pub(crate) struct Violation(String);
+pub(crate) struct Violation(pub(crate) String);
 
 impl Violation {
     fn is_subscription(&self) -> bool {

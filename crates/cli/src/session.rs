@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use natterjack_client::{Client, ConnectOptions, Event, Events, HeaderBlock, Message, RequestError};
+use natterjack_client::jetstream::{Interceptor, PendingResponse};
+use natterjack_client::{
+    Client, ConnectOptions, Event, Events, HeaderBlock, JetStream, Message, RequestError,
+};
 use natterjack_jsapi::json::{self, GoFields};
 use natterjack_jsapi::{ApiError, subjects};
 use serde_json::Value;
@@ -14,6 +17,7 @@ use crate::connect;
 use crate::context::Context;
 use crate::input::args::Args;
 use crate::input::prompt;
+use crate::jetstream::errors;
 use crate::permissions::{self, Violation};
 use crate::view::Output;
 use crate::view::output::log;
@@ -31,6 +35,48 @@ pub(crate) struct NoJetStream;
 impl std::fmt::Display for NoJetStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("JetStream is not enabled for this account, or not reachable")
+    }
+}
+
+/// Logs requests for `--trace`, and ends those that the user may not send.
+#[derive(Debug, Clone, Copy)]
+struct Requests {
+    is_traced: bool,
+}
+
+impl Requests {
+    async fn watch(
+        self,
+        subject: &str,
+        payload: &[u8],
+        response: impl Future<Output = Result<Message, RequestError>>,
+    ) -> Result<Message, RequestError> {
+        if self.is_traced {
+            log(format_args!(
+                ">>> {subject}\n{}\n",
+                String::from_utf8_lossy(payload)
+            ));
+        }
+        let reply = permissions::publishing(subject, response).await;
+        let reply = reply.map_err(|Violation(text)| RequestError::Forbidden(text))??;
+        if self.is_traced {
+            log(format_args!(
+                "<<< {subject}: {}\n",
+                String::from_utf8_lossy(reply.payload())
+            ));
+        }
+        Ok(reply)
+    }
+}
+
+impl Interceptor for Requests {
+    fn intercept<'a>(
+        &'a self,
+        subject: &'a str,
+        payload: &'a [u8],
+        response: PendingResponse<'a>,
+    ) -> PendingResponse<'a> {
+        Box::pin(self.watch(subject, payload, response))
     }
 }
 
@@ -70,11 +116,28 @@ impl Session {
         self.connect_to(&self.context).await
     }
 
+    /// The JetStream API on the shared connection.
+    pub(crate) async fn jetstream(&self) -> anyhow::Result<JetStream> {
+        Ok(self.jetstream_on(self.client().await?.clone(), &self.context))
+    }
+
     /// Opens a connection to the JetStream of the saved context `name`.
-    pub(crate) async fn jetstream_of(&self, name: &str) -> anyhow::Result<natterjack_client::JetStream> {
+    pub(crate) async fn jetstream_of(&self, name: &str) -> anyhow::Result<JetStream> {
         let context = Context::saved(name)?;
-        let client = self.connect_to(&context).await?;
-        Ok(natterjack_client::JetStream::new(client).with_api_prefix(&context.api_prefix()))
+        Ok(self.jetstream_on(self.connect_to(&context).await?, &context))
+    }
+
+    fn jetstream_on(&self, client: Client, context: &Context) -> JetStream {
+        JetStream::new(client)
+            .with_api_prefix(&context.api_prefix())
+            .with_interceptor(self.requests())
+            .short_lived()
+    }
+
+    fn requests(&self) -> Requests {
+        Requests {
+            is_traced: self.args.is_on("trace"),
+        }
     }
 
     /// Opens a new connection with the settings of `context`.
@@ -107,23 +170,12 @@ impl Session {
         headers: &HeaderBlock,
         payload: &[u8],
     ) -> anyhow::Result<Message> {
-        let trace = self.args.is_on("trace");
-        if trace {
-            log(format_args!(
-                ">>> {subject}\n{}\n",
-                String::from_utf8_lossy(payload)
-            ));
-        }
-        let client = self.client().await?;
-        let request = client.request_with_headers(subject, headers, payload);
-        let reply = permissions::publishing(subject, request).await??;
-        if trace {
-            log(format_args!(
-                "<<< {subject}: {}\n",
-                String::from_utf8_lossy(reply.payload())
-            ));
-        }
-        Ok(reply)
+        let request = self
+            .client()
+            .await?
+            .request_with_headers(subject, headers, payload);
+        let reply = self.requests().watch(subject, payload, request).await;
+        reply.map_err(errors::request)
     }
 
     /// Calls the `JetStream` API, e.g. `STREAM.INFO.ORDERS`. `Value::Null` sends no body.
@@ -134,24 +186,9 @@ impl Session {
         } else {
             serde_json::to_vec(body)?
         };
-        let reply = match self.request(&subject, &body).await {
-            Ok(reply) => reply,
-            Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => {
-                bail!(NoJetStream);
-            }
-            Err(error) if error.is::<Violation>() => return Err(error),
-            Err(error) => return Err(error.context(format!("{call} failed"))),
-        };
-        parse_response(reply.payload()).map_err(|error| {
-            // The errors of tiers name their own cause.
-            if !is_api_error(&error, NO_META_LEADER) || call.starts_with("TIER.") {
-                error
-            } else if call.starts_with("STREAM.MSG.GET.") {
-                error.context("the message cannot be read now: its tier is unavailable, or the cluster has no meta leader")
-            } else {
-                error.context("the cluster has no meta leader")
-            }
-        })
+        let reply = self.request(&subject, &body).await;
+        let response = reply.and_then(|reply| parse_response(reply.payload()));
+        response.map_err(|error| errors::explain(call, error))
     }
 
     /// Calls a paged API for names and returns the entries of `field` from all pages. Lists of infos can have gaps, which

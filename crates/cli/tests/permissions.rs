@@ -12,6 +12,7 @@ authorization { users: [
   {user: none, password: p, permissions: {publish: other}}
   {user: deaf, password: p, permissions: {subscribe: other}}
   {user: api, password: p, permissions: {publish: {deny: ["$JS.API.CONSUMER.MSG.NEXT.>", "$JS.API.DIRECT.>", "$KV.>", "$O.>", "s"]}, subscribe: {deny: push}}}
+  {user: writer, password: p, permissions: {publish: {deny: ["$JS.API.STREAM.>", "$JS.API.CONSUMER.DELETE.>"]}}}
   {user: reader, password: p, permissions: {publish: ["$JS.API.DIRECT.GET.KV_B.$KV.B.public.>", "$JS.API.STREAM.PURGE.S"]}}
 ]}"#;
 
@@ -103,5 +104,29 @@ fn narrow_permissions_are_enough() {
     assert!(
         purged.code == 0 && purged.err.contains("an unknown number of messages"),
         "{purged:?}"
+    );
+}
+
+#[test]
+fn buckets_need_no_stream_calls() {
+    let server = prepare();
+    let writer = |line: &str| {
+        ok(
+            &server,
+            &format!("{line} --user writer --password p --timeout 60s"),
+        )
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let started = Instant::now();
+    writer("kv create B public.gone again");
+    assert_eq!(writer("kv ls B public.*"), "public.a\npublic.gone\n");
+    for content in ["old", "new"] {
+        std::fs::write(&file, content).unwrap();
+        writer(&format!("obj put O {} --name o -f", file.path().display()));
+        assert_eq!(writer("obj get O o -O -"), content);
+    }
+    assert!(
+        started.elapsed() < Duration::from_secs(50),
+        "a forbidden request was waited for"
     );
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod balance;
 pub(crate) mod counter;
+pub(crate) mod errors;
 pub(crate) mod listing;
 pub(crate) mod object;
 pub(crate) mod publish;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use natterjack_client::jetstream::error::PublishError;
 use natterjack_client::{HeaderBlock, Message, RequestError};
 use serde_json::json;
 
@@ -11,6 +12,8 @@ use crate::session::{NO_META_LEADER, Session, is_api_error};
 
 /// Maximum wait for the stream lookup, which gets no response from a cluster that is electing a leader.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+const UNCERTAIN: &str = "the message may or may not have been stored";
 
 /// Publishes a message and returns the stream's reply.
 pub(crate) async fn request(
@@ -25,9 +28,20 @@ pub(crate) async fn request(
     };
     Err(match error.downcast_ref() {
         Some(RequestError::NoResponders) => explain_no_responders(session, subject).await,
-        Some(RequestError::Timeout(_)) => error.context("the message may or may not have been stored"),
+        Some(RequestError::Timeout(_)) => error.context(UNCERTAIN),
         _ => error,
     })
+}
+
+/// Explains why the client could not store a message on `subject`.
+pub(crate) async fn explain(session: &Session, subject: &str, error: PublishError) -> anyhow::Error {
+    match error {
+        PublishError::NoStream => explain_no_responders(session, subject).await,
+        PublishError::Timeout(limit) => anyhow!(RequestError::Timeout(limit)).context(UNCERTAIN),
+        PublishError::Forbidden(text) => Violation(text).into(),
+        PublishError::Api(error) => error.into(),
+        error => error.into(),
+    }
 }
 
 /// A stream without a leader has no responders, just like a subject without a stream.

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::{anyhow, bail};
-use natterjack_jsapi::Nanos;
-use natterjack_jsapi::stream::StreamInfo;
+use natterjack_client::jetstream::{kv, object_store};
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
+use natterjack_jsapi::{Nanos, json};
 use serde_json::{Value, json};
 
 use crate::input::args::Args;
@@ -66,6 +67,23 @@ impl Kind {
         stream.strip_prefix(self.prefix()).unwrap_or(stream)
     }
 
+    /// The stream of a new bucket without any settings.
+    fn defaults(self, bucket: &str) -> anyhow::Result<StreamConfig> {
+        let bucket = bucket.to_owned();
+        Ok(match self {
+            Self::KeyValue => kv::Config {
+                bucket,
+                ..kv::Config::default()
+            }
+            .to_stream()?,
+            Self::ObjectStore => object_store::Config {
+                bucket,
+                ..object_store::Config::default()
+            }
+            .to_stream()?,
+        })
+    }
+
     fn subjects(self, bucket: &str) -> Vec<String> {
         match self {
             Self::KeyValue => vec![format!("$KV.{bucket}.>")],
@@ -84,22 +102,11 @@ impl Kind {
 /// Creates a bucket from the arguments.
 pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let bucket = session.args.require("bucket")?;
-    let mut config = json!({
-        "name": kind.stream(bucket)?, "subjects": kind.subjects(bucket), "retention": "limits", "discard": "new",
-        "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_msg_size": -1, "max_age": 0, "storage": "file",
-        "num_replicas": 1, "allow_rollup_hdrs": true, "allow_direct": true,
-    });
-    if kind == Kind::KeyValue {
-        config["max_msgs_per_subject"] = 1.into();
-        config["deny_delete"] = true.into();
-    } else {
-        config["max_msgs_per_subject"] = (-1).into();
-    }
+    let stream = kind.stream(bucket)?;
+    let mut config = serde_json::from_slice(&json::to_vec(&kind.defaults(bucket)?))?;
     apply(&mut config, &session.args, kind)?;
     tier::settings::check_server(session).await?;
-    let info = session
-        .api(&format!("STREAM.CREATE.{}", kind.stream(bucket)?), &config)
-        .await?;
+    let info = session.api(&format!("STREAM.CREATE.{stream}"), &config).await?;
     print(session, &info, kind)
 }
 

@@ -5,45 +5,38 @@ pub(crate) mod bucket;
 use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{anyhow, bail};
 use natterjack_changes::Count;
-use natterjack_client::{HeaderBlock, Message};
-use natterjack_jsapi::GoTime;
-use natterjack_jsapi::headers::{EXPECTED_LAST_SUBJECT_SEQ, KV_OPERATION, MARKER_REASON, ROLLUP, TTL};
+use natterjack_client::jetstream::error::PublishError;
+use natterjack_client::jetstream::kv::{
+    CreateError, Entry, EntryError, InvalidKey, Operation, PutError, Start, Store, UpdateError, WatchError,
+    WatchOptions,
+};
+use natterjack_jsapi::errors::{
+    MESSAGE_TTL_INVALID, STREAM_WRONG_LAST_SEQUENCE_CONSTANT, stream_wrong_last_sequence,
+};
 use serde_json::{Value, json};
 
 use crate::input::values::now;
-use crate::jetstream::pull::{self, Pull, parse_metadata};
-use crate::jetstream::stored;
-use crate::permissions::Violation;
+use crate::jetstream::{errors, publish};
 use crate::preview;
-use crate::session::{Session, is_api_error, parse_response};
+use crate::session::{Session, validate_name};
 use crate::view::{Cell, Table, human, outln};
 use bucket::Kind;
 
-const BATCH: u64 = 500;
-const WRONG_SEQUENCE: [u16; 2] = [10071, 10164];
 /// Compaction keeps delete markers younger than this many nanoseconds, so that watchers see them.
 const MARKER_RETENTION_NS: i64 = 30 * 60 * 1_000_000_000;
 
-/// One revision of a key.
-#[derive(Debug, Clone, Default)]
-struct Entry {
-    key: String,
-    value: Vec<u8>,
-    revision: u64,
-    time: GoTime,
-    /// `PUT`, `DELETE` or `PURGE`.
-    operation: &'static str,
-    pending: u64,
+const fn label(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Put => "PUT",
+        Operation::Delete => "DELETE",
+        Operation::Purge => "PURGE",
+    }
 }
 
-pub(crate) fn operation(operation: Option<&str>, reason: Option<&str>) -> &'static str {
-    match (operation, reason) {
-        (Some("DEL"), _) | (_, Some("Remove")) => "DELETE",
-        (Some("PURGE"), _) | (_, Some("MaxAge" | "Purge")) => "PURGE",
-        _ => "PUT",
-    }
+fn invalid(InvalidKey(key): InvalidKey) -> anyhow::Error {
+    anyhow!("{key:?} is not a valid key: use only letters, digits and -/_=. with no leading or trailing dot")
 }
 
 /// Runs the command `path`.
@@ -55,11 +48,11 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "kv info" | "kv ls" if !args.given("bucket") => return bucket::list(session, Kind::KeyValue).await,
         _ => {}
     }
-    let name = args.require("bucket")?;
+    let name = validate_name(args.require("bucket")?)?;
     let bucket = Bucket {
         session,
         name,
-        stream: Kind::KeyValue.stream(name)?,
+        store: session.jetstream().await?.bind_key_value(name)?,
     };
     let result = match path {
         "kv info" => bucket::print(
@@ -68,14 +61,14 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             Kind::KeyValue,
         ),
         "kv ls" => bucket.list().await,
-        "kv put" => bucket.put(None).await,
+        "kv put" => bucket.put().await,
         "kv create" => bucket.create().await,
-        "kv update" => bucket.put(Some(args.count("revision")?.unwrap_or(0))).await,
+        "kv update" => bucket.update().await,
         "kv get" => bucket.print().await,
         // An empty key, as from an unset shell variable, must not delete the bucket.
         "kv del" if !args.given("key") => bucket::delete(session, Kind::KeyValue, name).await,
-        "kv del" => bucket.remove("DEL").await,
-        "kv purge" => bucket.remove("PURGE").await,
+        "kv del" => bucket.delete().await,
+        "kv purge" => bucket.purge().await,
         "kv history" => bucket.history().await,
         "kv revert" => bucket.revert().await,
         "kv watch" => bucket.watch().await,
@@ -90,40 +83,61 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 struct Bucket<'a> {
     session: &'a Session,
     name: &'a str,
-    stream: String,
+    store: Store,
 }
 
 impl Bucket<'_> {
-    fn subject(&self, key: &str) -> anyhow::Result<String> {
-        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-/_=.".contains(c);
-        if key.is_empty() || !key.chars().all(is_valid) || key.starts_with('.') || key.ends_with('.') {
-            bail!(
-                "{key:?} is not a valid key: use only letters, digits and -/_=. with no leading or trailing dot"
-            );
-        }
-        Ok(format!("$KV.{}.{key}", self.name))
-    }
-
     fn key(&self) -> anyhow::Result<&str> {
-        self.session.args.require("key")
+        let key = self.session.args.require("key")?;
+        self.store.subject(key).map_err(invalid)?;
+        Ok(key)
     }
 
-    /// Stores a message and returns its revision.
-    async fn store(&self, key: &str, headers: &HeaderBlock, value: &[u8]) -> anyhow::Result<u64> {
-        let subject = self.subject(key)?;
-        let api = self.session.context.api_prefix();
-        // Buckets in other domains are written through that domain's API prefix.
-        let subject = if api == "$JS.API." {
-            subject
-        } else {
-            format!("{api}{subject}")
-        };
-        let reply = crate::jetstream::publish::request(self.session, &subject, headers, value).await;
-        let reply = match reply {
-            Err(error) if error.is::<Violation>() => return Err(error),
-            reply => reply.with_context(|| format!("bucket {:?} did not respond", self.name))?,
-        };
-        Ok(parse_response(reply.payload())?["seq"].as_u64().unwrap_or(0))
+    /// The value of `--ttl`. The client would round up one that servers refuse.
+    fn ttl(&self) -> anyhow::Result<Option<Duration>> {
+        let ttl = self.session.args.duration("ttl")?;
+        match ttl.map(|ttl| Duration::from_nanos(ttl.as_u64())) {
+            Some(ttl) if ttl < Duration::from_secs(1) => Err(MESSAGE_TTL_INVALID.into()),
+            ttl => Ok(ttl),
+        }
+    }
+
+    async fn write_error(&self, key: &str, error: PublishError) -> anyhow::Error {
+        let is_answered = matches!(error, PublishError::Api(_) | PublishError::Forbidden(_));
+        let subject = self.store.subject(key).unwrap_or_default();
+        let error = publish::explain(self.session, &subject, error).await;
+        if is_answered {
+            return error;
+        }
+        error.context(format!("bucket {:?} did not respond", self.name))
+    }
+
+    async fn check_update<T>(&self, key: &str, result: Result<T, UpdateError>) -> anyhow::Result<()> {
+        Err(match result.map(drop) {
+            Ok(()) => return Ok(()),
+            Err(UpdateError::Publish(error)) => self.write_error(key, error).await,
+            // Tells the user which revision to expect.
+            Err(UpdateError::WrongRevision) => match self.store.entry(key).await {
+                Ok(entry) => stream_wrong_last_sequence(entry.map_or(0, |entry| entry.revision)).into(),
+                Err(_) => STREAM_WRONG_LAST_SEQUENCE_CONSTANT.into(),
+            },
+            Err(error) => error.into(),
+        })
+    }
+
+    fn read_error(&self, error: EntryError) -> anyhow::Error {
+        match error {
+            EntryError::Get(error) => errors::get(self.store.stream_name(), error),
+            error => error.into(),
+        }
+    }
+
+    fn watch_error(&self, error: WatchError) -> anyhow::Error {
+        match error {
+            WatchError::InvalidKey(key) => invalid(key),
+            WatchError::Consumer(error) => errors::ordered(self.store.stream_name(), error),
+            error => error.into(),
+        }
     }
 
     fn reads_stdin(&self) -> bool {
@@ -140,40 +154,40 @@ impl Bucket<'_> {
         Ok(value)
     }
 
-    async fn put(&self, revision: Option<u64>) -> anyhow::Result<()> {
-        let value = self.value()?;
-        let mut headers = HeaderBlock::new();
-        if let Some(revision) = revision {
-            headers.push(EXPECTED_LAST_SUBJECT_SEQ, &revision.to_string())?;
+    async fn set(&self, key: &str, value: &[u8]) -> anyhow::Result<()> {
+        match self.store.put(key, value).await {
+            Err(PutError::Publish(error)) => Err(self.write_error(key, error).await),
+            result => Ok(result.map(drop)?),
         }
-        self.store(self.key()?, &headers, &value).await?;
+    }
+
+    async fn put(&self) -> anyhow::Result<()> {
+        let (key, value) = (self.key()?, self.value()?);
+        self.set(key, &value).await?;
+        self.print_stored(&value).await
+    }
+
+    async fn update(&self) -> anyhow::Result<()> {
+        let revision = self.session.args.count("revision")?.unwrap_or(0);
+        let (key, value) = (self.key()?, self.value()?);
+        self.check_update(key, self.store.update(key, &value, revision).await)
+            .await?;
         self.print_stored(&value).await
     }
 
     async fn create(&self) -> anyhow::Result<()> {
         let (key, value) = (self.key()?, self.value()?);
-        let ttl = self.session.args.duration("ttl")?;
-        let headers = |revision: u64| -> anyhow::Result<HeaderBlock> {
-            let mut headers = HeaderBlock::new().with(EXPECTED_LAST_SUBJECT_SEQ, &revision.to_string())?;
-            if let Some(ttl) = ttl {
-                headers.push(TTL, &ttl.to_string())?;
-            }
-            Ok(headers)
+        let created = match self.ttl()? {
+            Some(ttl) => self.store.create_with_ttl(key, &value, ttl).await,
+            None => self.store.create(key, &value).await,
         };
-        let first = self.store(key, &headers(0)?, &value).await;
-        if let Err(error) = first {
-            if !WRONG_SEQUENCE.iter().any(|code| is_api_error(&error, *code)) {
-                return Err(error);
-            }
-            // A key that was deleted may be created again.
-            match self.get(json!({"last_by_subj": self.subject(key)?})).await? {
-                Some(entry) if entry.operation != "PUT" => {
-                    self.store(key, &headers(entry.revision)?, &value).await?;
-                }
-                _ => bail!("key {key:?} already exists"),
-            }
+        match created {
+            Ok(_) => self.print_stored(&value).await,
+            Err(CreateError::AlreadyExists) => bail!("key {key:?} already exists"),
+            Err(CreateError::Publish(error)) => Err(self.write_error(key, error).await),
+            Err(CreateError::Entry(error)) => Err(self.read_error(error)),
+            Err(error) => Err(error.into()),
         }
-        self.print_stored(&value).await
     }
 
     /// Prints a stored value, unless it came from standard input: scripts pass secrets that way.
@@ -192,44 +206,14 @@ impl Bucket<'_> {
         Ok(outln!(self.session, "")?)
     }
 
-    /// Fetches the entry that `request` selects.
-    async fn get(&self, request: Value) -> anyhow::Result<Option<Entry>> {
-        let message = stored::get(self.session, &self.stream, &request).await?;
-        Ok(message.map(|message| Entry {
-            key: self.key_of(&message.subject),
-            revision: message.seq,
-            time: message.time,
-            operation: operation(message.header(KV_OPERATION), message.header(MARKER_REASON)),
-            value: message.payload,
-            pending: 0,
-        }))
-    }
-
-    fn key_of(&self, subject: &str) -> String {
-        subject
-            .strip_prefix(&format!("$KV.{}.", self.name))
-            .unwrap_or(subject)
-            .to_owned()
-    }
-
-    fn entry(&self, message: &Message) -> Entry {
-        let metadata = parse_metadata(message).unwrap_or_default();
-        Entry {
-            key: self.key_of(&message.subject()),
-            value: message.payload().to_vec(),
-            revision: metadata.stream_seq,
-            time: metadata.time,
-            operation: operation(message.header(KV_OPERATION), message.header(MARKER_REASON)),
-            pending: metadata.pending,
-        }
-    }
-
     /// The entry of `key` at `revision`, or its latest entry. Fails for a delete marker.
     async fn current(&self, key: &str, revision: Option<u64>) -> anyhow::Result<Entry> {
-        let subject = self.subject(key)?;
-        let request = revision.map_or_else(|| json!({"last_by_subj": subject}), |seq| json!({"seq": seq}));
-        match self.get(request).await? {
-            Some(entry) if entry.key == key && entry.operation == "PUT" => Ok(entry),
+        let entry = match revision {
+            Some(revision) => self.store.entry_for_revision(key, revision).await,
+            None => self.store.entry(key).await,
+        };
+        match entry.map_err(|error| self.read_error(error))? {
+            Some(entry) if entry.operation == Operation::Put => Ok(entry),
             _ => bail!("key not found"),
         }
     }
@@ -237,7 +221,7 @@ impl Bucket<'_> {
     fn entry_json(&self, entry: &Entry) -> Value {
         json!({
             "bucket": self.name, "key": entry.key, "revision": entry.revision,
-            "created": entry.time.to_string(), "value": human::payload(&entry.value),
+            "created": entry.created.to_string(), "value": human::payload(&entry.value),
         })
     }
 
@@ -250,7 +234,7 @@ impl Bucket<'_> {
         if self.session.out.json {
             return self.session.out.json(&self.entry_json(&entry));
         }
-        let (key, revision, time) = (&entry.key, entry.revision, human::time(entry.time));
+        let (key, revision, time) = (&entry.key, entry.revision, human::time(entry.created));
         outln!(
             self.session,
             "{} > {key} revision: {revision} created @ {time}\n",
@@ -260,56 +244,50 @@ impl Bucket<'_> {
         Ok(outln!(self.session, "\n")?)
     }
 
-    async fn remove(&self, operation: &str) -> anyhow::Result<()> {
+    async fn delete(&self) -> anyhow::Result<()> {
         let key = self.key()?;
-        let (what, request) = (
-            format!("delete key {key} of bucket {}", self.name),
-            json!({"filter": self.subject(key)?}),
-        );
-        if operation == "PURGE" {
-            let lookup = preview::purge(self.session, &self.stream, &request);
-            preview::confirm_lookup(self.session, &what, lookup).await?;
-        } else {
-            let effect =
-                "deletes the key's value, if it has one, which remains only if the bucket keeps a history";
-            preview::confirm(self.session, &what, effect)?;
-        }
-        let mut headers = HeaderBlock::new().with(KV_OPERATION, operation)?;
-        if operation == "PURGE" {
-            headers.push(ROLLUP, "sub")?;
-        }
-        if let Some(ttl) = self.session.args.duration("ttl")? {
-            headers.push(TTL, &ttl.to_string())?;
-        }
-        self.store(key, &headers, b"").await?;
-        Ok(())
+        let effect =
+            "deletes the key's value, if it has one, which remains only if the bucket keeps a history";
+        preview::confirm(
+            self.session,
+            &format!("delete key {key} of bucket {}", self.name),
+            effect,
+        )?;
+        self.check_update(key, self.store.delete(key).await).await
     }
 
-    /// Reads the entries of the keys that match `filter`, oldest first.
-    async fn read(&self, filter: &str, mut config: Value) -> anyhow::Result<Vec<Entry>> {
-        config["filter_subject"] = format!("$KV.{}.{filter}", self.name).into();
-        let (consumer, mut pending) = pull::create_ephemeral(self.session, &self.stream, config).await?;
-        let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
-        let mut entries = Vec::new();
-        while pending > 0 {
-            pull.request(BATCH, None).await?;
-            let before = entries.len();
-            while let Some(message) = pull.next().await? {
-                entries.push(self.entry(&message));
-            }
-            pending = if entries.len() == before {
-                0
-            } else {
-                entries.last().map_or(0, |entry| entry.pending)
-            };
-        }
-        pull::delete_ephemeral(self.session, &self.stream, &consumer).await;
-        Ok(entries)
+    async fn purge(&self) -> anyhow::Result<()> {
+        let (key, ttl) = (self.key()?, self.ttl()?);
+        let what = format!("delete key {key} of bucket {}", self.name);
+        let request = json!({"filter": self.store.subject(key)?});
+        let lookup = preview::purge(self.session, self.store.stream_name(), &request);
+        preview::confirm_lookup(self.session, &what, lookup).await?;
+        let purged = match ttl {
+            Some(ttl) => self.store.purge_with_ttl(key, ttl).await,
+            None => self.store.purge(key).await,
+        };
+        self.check_update(key, purged).await
+    }
+
+    /// The latest entry of each key that matches `filter`, oldest first.
+    async fn latest(&self, filter: &str, without_values: bool) -> anyhow::Result<Vec<Entry>> {
+        let options = WatchOptions {
+            start: Start::Latest,
+            without_values,
+        };
+        self.store
+            .entries(filter, options)
+            .await
+            .map_err(|error| self.watch_error(error))
     }
 
     async fn history(&self) -> anyhow::Result<()> {
-        let key = self.key()?;
-        let entries = self.read(key, json!({"deliver_policy": "all"})).await?;
+        let key = self.session.args.require("key")?;
+        let entries = self
+            .store
+            .history(key)
+            .await
+            .map_err(|error| self.watch_error(error))?;
         if entries.is_empty() {
             bail!("key not found");
         }
@@ -319,8 +297,8 @@ impl Bucket<'_> {
             table.row([
                 Cell::from(&entry.key),
                 Cell::from(entry.revision),
-                Cell::from(entry.operation),
-                Cell::time(entry.time),
+                Cell::from(label(entry.operation)),
+                Cell::time(entry.created),
                 Cell::from(entry.value.len()),
                 Cell::from(human::payload(&entry.value)),
             ]);
@@ -333,17 +311,17 @@ impl Bucket<'_> {
         let old = self.current(key, revision).await?;
         let what = format!("set key {key} to its value at revision {}", old.revision);
         preview::confirm(self.session, &what, "replaces 1 value")?;
-        self.store(key, &HeaderBlock::new(), &old.value).await?;
+        self.set(key, &old.value).await?;
         self.history().await
     }
 
     async fn list(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
-        bucket::info(self.session, Kind::KeyValue, self.name).await?;
         let shows_values = args.is_on("verbose") && args.is_on("display-value");
-        let config = json!({"deliver_policy": "last_per_subject", "headers_only": !shows_values});
-        let mut entries = self.read(args.non_empty("key").unwrap_or(">"), config).await?;
-        entries.retain(|entry| entry.operation == "PUT");
+        let mut entries = self
+            .latest(args.non_empty("key").unwrap_or(">"), !shows_values)
+            .await?;
+        entries.retain(|entry| entry.operation == Operation::Put);
         if !args.is_on("verbose") {
             if self.session.out.json {
                 return self
@@ -366,7 +344,7 @@ impl Bucket<'_> {
             let value = shows_values.then(|| Cell::from(human::payload(&entry.value)));
             let cells = [
                 Cell::from(&entry.key),
-                Cell::time(entry.time),
+                Cell::time(entry.created),
                 Cell::from(entry.revision),
             ];
             table.row(cells.into_iter().chain(value));
@@ -376,44 +354,41 @@ impl Bucket<'_> {
 
     async fn watch(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
-        let mut config = match args.count("revision")? {
-            Some(revision) => json!({"deliver_policy": "by_start_sequence", "opt_start_seq": revision}),
-            None if args.is_on("history") => json!({"deliver_policy": "all"}),
-            None if args.is_on("updates") => json!({"deliver_policy": "new"}),
-            None => json!({"deliver_policy": "last_per_subject"}),
+        let start = match args.count("revision")? {
+            Some(revision) => Start::Revision(revision),
+            None if args.is_on("history") => Start::All,
+            None if args.is_on("updates") => Start::New,
+            None => Start::Latest,
         };
-        config["filter_subject"] =
-            format!("$KV.{}.{}", self.name, args.non_empty("key").unwrap_or(">")).into();
-        bucket::info(self.session, Kind::KeyValue, self.name).await?;
-        let (consumer, _) = pull::create_ephemeral(self.session, &self.stream, config).await?;
-        let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
-        loop {
-            pull.request(BATCH, Some(Duration::from_secs(30))).await?;
-            while let Some(message) = pull.next().await? {
-                let entry = self.entry(&message);
-                let (time, key, name) = (human::time(entry.time), &entry.key, self.name);
-                match entry.operation {
-                    "PUT" => self.session.out.line(format_args!(
-                        "[{time}] PUT {name} > {key}: {}",
-                        human::payload(&entry.value)
-                    ))?,
-                    _ if args.switch("deletes") == Some(false) => {}
-                    "DEL" => outln!(self.session, "[{time}] DELETE {name} > {key}")?,
-                    other => outln!(self.session, "[{time}] {other} {name} > {key}")?,
-                }
-                self.session.out.flush()?;
+        let watch = self
+            .store
+            .watch_with([args.non_empty("key").unwrap_or(">")], start)
+            .await;
+        let mut watch = watch.map_err(|error| self.watch_error(error))?;
+        while let Some(entry) = watch.next().await {
+            let entry = entry.map_err(|error| self.watch_error(error))?;
+            let (time, key, name) = (human::time(entry.created), &entry.key, self.name);
+            match entry.operation {
+                Operation::Put => self.session.out.line(format_args!(
+                    "[{time}] PUT {name} > {key}: {}",
+                    human::payload(&entry.value)
+                ))?,
+                _ if args.switch("deletes") == Some(false) => {}
+                other => outln!(self.session, "[{time}] {} {name} > {key}", label(other))?,
             }
+            self.session.out.flush()?;
         }
+        bail!("the connection was lost")
     }
 
     async fn compact(&self) -> anyhow::Result<()> {
-        let config = json!({"deliver_policy": "last_per_subject", "headers_only": true});
-        let mut deleted = self.read(">", config).await?;
-        deleted.retain(|entry| entry.operation != "PUT");
+        let stream = self.store.stream_name();
+        let mut deleted = self.latest(">", true).await?;
+        deleted.retain(|entry| entry.operation != Operation::Put);
         let started = now();
-        let keeps_marker = |entry: &Entry| started.0 - entry.time.0 < MARKER_RETENTION_NS;
+        let keeps_marker = |entry: &Entry| started.0 - entry.created.0 < MARKER_RETENTION_NS;
         let lookup = async {
-            let counts = crate::stream::messages::subject_counts(self.session, &self.stream, ">").await?;
+            let counts = crate::stream::messages::subject_counts(self.session, stream, ">").await?;
             let purged = |entry: &Entry| {
                 let stored = counts
                     .get(&format!("$KV.{}.{}", self.name, entry.key))?
@@ -429,14 +404,8 @@ impl Bucket<'_> {
         let what = format!("purge the deleted keys of bucket {}", self.name);
         preview::confirm_lookup(self.session, &what, lookup).await?;
         for entry in &deleted {
-            // The key may have been written again while the question was open.
-            let end = entry.revision.saturating_add((!keeps_marker(entry)).into());
-            let request = json!({"filter": self.subject(&entry.key)?, "seq": end});
-            if end > 1 {
-                self.session
-                    .api(&format!("STREAM.PURGE.{}", self.stream), &request)
-                    .await?;
-            }
+            let purged = self.store.purge_history(entry, keeps_marker(entry)).await;
+            purged.map_err(|error| errors::purge(stream, error))?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use natterjack_jsapi::errors::NO_MESSAGE_FOUND;
+use natterjack_jsapi::request::MsgGet;
 use serde_json::{Map, Value, json};
 
 use super::select_stream;
@@ -33,14 +34,17 @@ fn prompt_sequence(session: &Session) -> anyhow::Result<u64> {
 pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
     let stream = select_stream(session).await?;
     let request = match session.args.non_empty("last-for") {
-        Some(subject) => json!({"last_by_subj": subject}),
-        None => json!({"seq": sequence(session)?}),
+        Some(subject) => stored::last_on(subject),
+        None => MsgGet {
+            seq: sequence(session)?,
+            ..MsgGet::default()
+        },
     };
-    let message = stored::get(session, &stream, &request)
+    let message = stored::find(session, &stream, &request)
         .await?
         .ok_or(NO_MESSAGE_FOUND)?;
     if session.out.json {
-        return session.out.json(&message.to_json());
+        return session.out.json(&stored::to_json(&message));
     }
     let age = human::duration(human::since(message.time, values::now()));
     let subject = &message.subject;
@@ -50,7 +54,7 @@ pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
         message.seq,
         human::time(message.time)
     )?;
-    let headers = payload::headers(message.as_received(&stream).headers.into_iter());
+    let headers = payload::headers(message.headers().iter());
     if !headers.is_empty() {
         session
             .out

@@ -1,5 +1,6 @@
 //! `stream view`: prints stored messages page by page.
 
+use natterjack_jsapi::request::MsgGet;
 use serde_json::json;
 
 use super::{info, select_stream};
@@ -56,23 +57,26 @@ async fn view_with_consumer(session: &Session, stream: &str, page: u64) -> anyho
 }
 
 async fn view_without_consumer(session: &Session, stream: &str, page: u64) -> anyhow::Result<()> {
-    let mut start = match (session.args.count("id")?, session.args.time("since")?) {
-        (None, Some(time)) => json!({"start_time": time.to_string()}),
-        (seq, _) => json!({"seq": seq.unwrap_or(1).max(1)}),
+    let mut start = MsgGet {
+        next_by_subj: session.args.non_empty("subject").unwrap_or(">").to_owned(),
+        ..MsgGet::default()
     };
+    match (session.args.count("id")?, session.args.time("since")?) {
+        (None, Some(time)) => start.start_time = Some(time),
+        (seq, _) => start.seq = seq.unwrap_or(1).max(1),
+    }
     let mut printed = 0u64;
     loop {
-        start["next_by_subj"] = session.args.non_empty("subject").unwrap_or(">").into();
-        let Some(message) = stored::get(session, stream, &start).await? else {
+        let Some(message) = stored::find(session, stream, &start).await? else {
             break;
         };
         let is_page_full = printed > 0 && printed.is_multiple_of(page);
         if is_page_full && !wants_next_page(session, "There are more", message.seq)? {
             break;
         }
-        print(session, &message.as_received(stream)).await?;
+        print(session, &stored::as_received(&message, stream)).await?;
         printed += 1;
-        start = json!({"seq": message.seq.saturating_add(1)});
+        (start.seq, start.start_time) = (message.seq.saturating_add(1), None);
     }
     Ok(())
 }

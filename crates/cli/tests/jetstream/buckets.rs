@@ -3,7 +3,7 @@
 use base64::Engine as _;
 
 use crate::support::Server;
-use crate::tool::{command, fails, json, ok, said};
+use crate::tool::{command, fails, json, ok, run, said};
 
 #[test]
 fn keys_have_values_and_a_past() {
@@ -34,6 +34,12 @@ fn keys_have_values_and_a_past() {
     ok(&server, "kv compact B -f");
     assert_eq!(ok(&server, "kv ls B"), "a\n");
     assert!(fails(&server, "kv put B 'a b' x").contains("valid key"));
+    assert!(fails(&server, "kv create B t x --ttl 0s").contains("invalid per-message TTL"));
+    let traced = run(&server, "kv put B t x --trace").err;
+    assert!(
+        traced.contains(">>> $KV.B.t\nx") && traced.contains("<<< $KV.B.t: {"),
+        "{traced}"
+    );
     ok(&server, "kv del B -f");
     assert!(fails(&server, "kv get B a").contains("not found"));
 }

@@ -45,9 +45,7 @@ impl Plan {
         let context = session.args.non_empty("dead-letter-context");
         let mut js = match context {
             Some(context) => session.jetstream_of(context).await?,
-            None => {
-                JetStream::new(session.client().await?.clone()).with_api_prefix(&session.context.api_prefix())
-            }
+            None => session.jetstream().await?,
         };
         let mut location = Location::default();
         let domain = session.args.non_empty("dead-letter-domain");

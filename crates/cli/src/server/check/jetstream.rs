@@ -1,9 +1,9 @@
 //! Checks of streams, consumers, KV buckets and `JetStream` account usage.
 
+use natterjack_client::jetstream::kv::Operation;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::{ConsumerInfo, PriorityPolicy};
-use natterjack_jsapi::headers::{KV_OPERATION, MARKER_REASON};
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
@@ -344,11 +344,9 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
 }
 
 async fn check_key(session: &Session, bucket: &str, key: &str, outcome: &mut Outcome) {
-    let request = json!({"last_by_subj": format!("$KV.{bucket}.{key}")});
-    match stored::get(session, &format!("KV_{bucket}"), &request).await {
-        Ok(Some(found))
-            if crate::kv::operation(found.header(KV_OPERATION), found.header(MARKER_REASON)) != "PUT" =>
-        {
+    let request = stored::last_on(&format!("$KV.{bucket}.{key}"));
+    match stored::find(session, &format!("KV_{bucket}"), &request).await {
+        Ok(Some(found)) if Operation::of(found.headers()) != Operation::Put => {
             outcome.critical(format!("key {key} is deleted"))
         }
         Ok(Some(_)) => outcome.ok(format!("key {key} found")),

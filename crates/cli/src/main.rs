@@ -30,6 +30,7 @@ mod subscribe;
 mod tier;
 mod tools;
 mod tree;
+mod typed;
 mod view;
 
 use std::io::ErrorKind;

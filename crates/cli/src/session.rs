@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use natterjack_client::jetstream::{Interceptor, PendingResponse};
 use natterjack_client::{
     Client, ConnectOptions, Event, Events, HeaderBlock, JetStream, Message, RequestError,
 };
-use natterjack_jsapi::json::{self, GoFields};
+use natterjack_jsapi::stream::ApiErrorJson;
 use natterjack_jsapi::{ApiError, subjects};
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -19,6 +19,7 @@ use crate::input::args::Args;
 use crate::input::prompt;
 use crate::jetstream::errors;
 use crate::permissions::{self, Violation};
+use crate::typed::{lenient, list};
 use crate::view::Output;
 use crate::view::output::log;
 
@@ -193,19 +194,19 @@ impl Session {
 
     /// Calls a paged API for names and returns the entries of `field` from all pages. Lists of infos can have gaps, which
     /// `jetstream::listing` handles.
-    pub(crate) async fn api_paged(&self, call: &str, body: Value, field: &str) -> anyhow::Result<Vec<Value>> {
-        let mut all: Vec<Value> = Vec::new();
+    pub(crate) async fn names(
+        &self,
+        call: &str,
+        mut body: Value,
+        field: &str,
+    ) -> anyhow::Result<Vec<String>> {
+        let mut all = Vec::new();
         loop {
-            let mut body = body.clone();
             body["offset"] = all.len().into();
-            let mut page = self.api(call, &body).await?;
-            let entries = match page[field].take() {
-                Value::Array(entries) => entries,
-                _ => Vec::new(),
-            };
-            let is_last = entries.is_empty();
-            all.extend(entries);
-            if is_last || all.len() as u64 >= page["total"].as_u64().unwrap_or(0) {
+            let page = self.api(call, &body).await?;
+            let before = all.len();
+            all.extend(list(&page[field]).filter_map(Value::as_str).map(str::to_owned));
+            if all.len() == before || all.len() as u64 >= page["total"].as_u64().unwrap_or(0) {
                 return Ok(all);
             }
         }
@@ -247,22 +248,11 @@ pub(crate) fn parse_response(body: &[u8]) -> anyhow::Result<Value> {
     if error.is_null() || error.is_string() && value["tier"].is_string() {
         return Ok(value);
     }
-    let code = |name: &str| {
-        error[name]
-            .as_u64()
-            .and_then(|code| u16::try_from(code).ok())
-            .unwrap_or(0)
-    };
-    let description = error["description"]
-        .as_str()
-        .unwrap_or("error without a description")
-        .to_owned();
-    Err(ApiError {
-        code: code("code"),
-        err_code: code("err_code"),
-        description: description.into(),
+    let mut error: ApiErrorJson = lenient(error);
+    if error.description.is_empty() {
+        "error without a description".clone_into(&mut error.description);
     }
-    .into())
+    Err(ApiError::from(error).into())
 }
 
 /// Whether `error` is the API error with this `err_code`.
@@ -270,11 +260,6 @@ pub(crate) fn is_api_error(error: &anyhow::Error, err_code: u16) -> bool {
     error
         .downcast_ref::<ApiError>()
         .is_some_and(|api_error| api_error.err_code == err_code)
-}
-
-/// Deserializes `value` into an API type.
-pub(crate) fn from_value<T: GoFields + Default>(value: &Value) -> anyhow::Result<T> {
-    json::from_slice(&serde_json::to_vec(value)?).map_err(|error| anyhow!("{error}"))
 }
 
 /// Validates a name that will be used as a subject token.

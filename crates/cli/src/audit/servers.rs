@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::archive::{Archive, Artifact};
 use super::checks::{Check, Findings, require_artifacts};
 use crate::input::values::{now, to_f64, truncate};
+use crate::server::jsz;
 use crate::view::human;
 
 fn number(value: &Value) -> f64 {
@@ -275,12 +276,9 @@ pub(super) fn leaf_names(_: &Check, archive: &mut Archive, findings: &mut Findin
 
 pub(super) fn offline(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     for file in require_artifacts(archive, "jetstream_info")? {
-        let replicas = file.data()["meta_cluster"]["replicas"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        for peer in replicas.filter(|peer| peer["offline"] == true) {
-            let name = peer["name"].as_str().unwrap_or_default();
+        let group = jsz::meta_group(file.data()).unwrap_or_default();
+        for peer in group.replicas.iter().filter(|peer| peer.offline) {
+            let name = &peer.name;
             findings.add(format!(
                 "{} - {} reports peer {name} as offline",
                 file.tag("cluster"),
@@ -293,13 +291,12 @@ pub(super) fn offline(_: &Check, archive: &mut Archive, findings: &mut Findings)
 
 pub(super) fn leaders(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     for ((_, cluster), files) in by_cluster(&require_artifacts(archive, "jetstream_info")?) {
-        let mut leaders: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut leaders: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for file in files {
-            let group = &file.data()["meta_cluster"];
-            if file.data()["disabled"] != true && group.is_object() {
-                let leader = group["leader"].as_str().filter(|name| !name.is_empty());
+            if let Some(group) = jsz::meta_group(file.data()).filter(|_| file.data()["disabled"] != true) {
+                let leader = Some(group.leader).filter(|name| !name.is_empty());
                 leaders
-                    .entry(leader.unwrap_or("NO_LEADER"))
+                    .entry(leader.unwrap_or_else(|| "NO_LEADER".to_owned()))
                     .or_default()
                     .push(file.tag("server"));
             }

@@ -11,7 +11,7 @@ use crate::input::values::to_f64;
 use crate::server::check::jetstream;
 use crate::server::check::outcome::Outcome;
 use crate::server::check::thresholds::Thresholds;
-use crate::session::from_value;
+use crate::typed::from_value;
 
 /// A stream replica, as reported by its server.
 struct Replica {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use natterjack_files::private;
 use natterjack_formats::archive::{CONSUMERS, Entry, Packer, STATE, Unpacker};
+use natterjack_jsapi::stream::{Storage, StreamConfig, StreamState};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
@@ -14,6 +15,7 @@ use tempfile::TempDir;
 use crate::files;
 use crate::session::Session;
 use crate::stream::backup::{ARCHIVE, META, OLD_ARCHIVE};
+use crate::typed::lenient;
 use crate::view::human::plural;
 use crate::view::progress::{Progress, Unit};
 
@@ -27,6 +29,8 @@ pub(super) struct Backup {
     archive: PathBuf,
     /// Configuration and state of the stream, and how the backup was made.
     pub(super) meta: Value,
+    /// The known fields of that configuration.
+    pub(super) config: StreamConfig,
 }
 
 /// An archive entry. The variants are in archive order.
@@ -66,8 +70,9 @@ impl EntryOrder {
                 bail!("{STATE} must be the first entry, not {name:?}");
             }
             let state: Value = serde_json::from_slice(&entry.payload).with_context(|| STATE.to_owned())?;
-            self.consumers_left = Some(state["consumer_count"].as_u64().unwrap_or(0));
-            self.last_seq = state["first_seq"].as_u64().unwrap_or(0).saturating_sub(1);
+            let declared: StreamState = lenient(&state);
+            self.consumers_left = Some(declared.consumer_count);
+            self.last_seq = declared.first_seq.saturating_sub(1);
             return Ok(Item::State(state, entry.ts_ns));
         };
         if left > 0 {
@@ -106,10 +111,15 @@ impl Backup {
         let text = files::read_text(&file)?;
         let meta: Value =
             serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
-        if meta["config"]["name"].as_str().is_none_or(str::is_empty) {
+        let config: StreamConfig = lenient(&meta["config"]);
+        if config.name.is_empty() {
             bail!("{} has no stream name", file.display());
         }
-        Ok(Self { archive, meta })
+        Ok(Self {
+            archive,
+            meta,
+            config,
+        })
     }
 
     /// Calls `each` for every item. Fails if the archive is corrupt or truncated.
@@ -237,12 +247,12 @@ impl BackupWriter {
 }
 
 /// Size of a message in the given storage type, as servers account for it.
-pub(super) fn stored_size(storage: &Value, entry: &Entry) -> u64 {
+pub(super) const fn stored_size(storage: Storage, entry: &Entry) -> u64 {
     let (name, headers, payload) = (entry.name.len(), entry.headers.len(), entry.payload.len());
-    let overhead = match (storage == "memory", headers) {
-        (true, _) => 16,
-        (false, 0) => 30,
-        (false, _) => 34,
+    let overhead = match (storage, headers) {
+        (Storage::Memory, _) => 16,
+        (Storage::File, 0) => 30,
+        (Storage::File, _) => 34,
     };
     (name + headers + payload + overhead) as u64
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use natterjack_formats::archive::Entry;
+use natterjack_jsapi::stream::{Storage, StreamConfig, StreamState};
 use natterjack_jsapi::{GoTime, headers as known};
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ use super::obfuscate::Obfuscator;
 use crate::input::args::Args;
 use crate::input::values::now;
 use crate::session::Session;
+use crate::typed::lenient;
 use crate::view::human::plural;
 use crate::view::{Sheet, human, outln};
 
@@ -49,7 +51,7 @@ struct Report {
     too_old: u64,
     dropped: BTreeMap<DropReason, u64>,
     consumers: [u64; 2],
-    state: Value,
+    state: StreamState,
     state_ts_ns: i64,
 }
 
@@ -68,9 +70,9 @@ fn newest_sequences(
         None if compacts => 1,
         None => return Ok(None),
     };
-    let config = &backup.meta["config"];
-    let bucket = config["name"].as_str().and_then(|name| name.strip_prefix("KV_"));
-    if compacts && bucket.is_none_or(|bucket| config["subjects"] != json!([format!("$KV.{bucket}.>")])) {
+    let config = &backup.config;
+    let bucket = config.name.strip_prefix("KV_");
+    if compacts && bucket.is_none_or(|bucket| config.subjects != [format!("$KV.{bucket}.>")]) {
         bail!("--kv-compact requires a backup of a KV bucket");
     }
     // Per subject: the newest sequences, and whether each is a KV delete marker.
@@ -126,13 +128,13 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     let mut target = (!args.is_on("dry-run"))
         .then(|| BackupWriter::new(dir))
         .transpose()?;
-    let (config, renumbers) = (&backup.meta["config"], args.is_on("renumber"));
-    let max_age_ns = config["max_age"].as_i64().filter(|ns| *ns > 0);
+    let (config, renumbers) = (&backup.config, args.is_on("renumber"));
+    let max_age_ns = Some(config.max_age.0).filter(|ns| *ns > 0);
     let mut report = Report::default();
     backup.read(session, |item| {
         let entry = match item {
             Item::State(state, ts_ns) => {
-                (report.state, report.state_ts_ns) = (state, ts_ns);
+                (report.state, report.state_ts_ns) = (lenient(&state), ts_ns);
                 return Ok(());
             }
             Item::Consumer(entry) => {
@@ -157,13 +159,13 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
                     return Ok(());
                 }
                 if let Some(obfuscator) = &mut obfuscator {
-                    entry = obfuscator.message(entry, config["allow_msg_counter"] == true);
+                    entry = obfuscator.message(entry, config.allow_msg_counter);
                 }
                 report.kept += 1;
                 if renumbers {
                     entry.seq = report.kept;
                 }
-                report.record_kept(&entry, &config["storage"], max_age_ns);
+                report.record_kept(&entry, config.storage, max_age_ns);
                 entry
             }
         };
@@ -174,7 +176,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
         let meta = build_meta(args, &backup, &state, obfuscator.as_mut())?;
         let mut head = state.clone();
         if !renumbers {
-            head["first_seq"] = report.state["first_seq"].clone();
+            head["first_seq"] = report.state.first_seq.into();
         }
         // Write the key file first: without it the names in the copy cannot be recovered.
         if let Some(obfuscator) = &obfuscator {
@@ -204,7 +206,7 @@ fn restored_state(report: &Report, meta: &Value, renumbers: bool) -> Value {
     let (first, last) = match () {
         () if renumbers => (1, report.kept),
         () if report.kept > 0 => (report.first, last),
-        () if report.messages == 0 => (report.state["first_seq"].as_u64().unwrap_or(0), last),
+        () if report.messages == 0 => (report.state.first_seq, last),
         () => (last + 1, last),
     };
     json!({
@@ -243,12 +245,14 @@ fn build_meta(
 
 /// The source's last sequence: the larger of the values in the archive and in `backup.json`.
 fn last_seq(report: &Report, meta: &Value) -> u64 {
-    let of = |state: &Value| state["last_seq"].as_u64().unwrap_or(0);
-    of(&report.state).max(of(&meta["state"]))
+    report
+        .state
+        .last_seq
+        .max(lenient::<StreamState>(&meta["state"]).last_seq)
 }
 
 impl Report {
-    fn record_kept(&mut self, entry: &Entry, storage: &Value, max_age_ns: Option<i64>) {
+    fn record_kept(&mut self, entry: &Entry, storage: Storage, max_age_ns: Option<i64>) {
         if self.first == 0 {
             self.first = entry.seq;
         }
@@ -281,21 +285,16 @@ fn recorded_flags(args: &Args) -> Vec<String> {
 }
 
 /// Warnings about stream limits that would discard messages when the copy is restored.
-fn warnings(report: &Report, config: &Value) -> Vec<String> {
-    let limit = |key: &str| {
-        config[key]
-            .as_i64()
-            .and_then(|n| u64::try_from(n).ok())
-            .filter(|n| *n > 0)
-    };
+fn warnings(report: &Report, config: &StreamConfig) -> Vec<String> {
+    let limit = |max: i64| u64::try_from(max).ok().filter(|max| *max > 0);
     let mut warnings = Vec::new();
-    if let Some(max) = limit("max_msgs").filter(|max| report.kept > *max) {
+    if let Some(max) = limit(config.max_msgs).filter(|max| report.kept > *max) {
         warnings.push(format!(
             "max_msgs is {max}: a restore discards the oldest {}",
             plural(report.kept - max, "message")
         ));
     }
-    if let Some(max) = limit("max_bytes").filter(|max| report.bytes > *max) {
+    if let Some(max) = limit(config.max_bytes).filter(|max| report.bytes > *max) {
         warnings.push(format!(
             "max_bytes is {max}: a restore discards the oldest messages"
         ));
@@ -309,14 +308,14 @@ fn warnings(report: &Report, config: &Value) -> Vec<String> {
     warnings
 }
 
-fn show(session: &Session, report: &Report, config: &Value, state: &Value) -> anyhow::Result<()> {
+fn show(session: &Session, report: &Report, config: &StreamConfig, state: &Value) -> anyhow::Result<()> {
     let is_dry = session.args.is_on("dry-run");
     let mut sheet = Sheet::new(if is_dry {
         "Dry Run, Nothing Was Written"
     } else {
         "Backup Edit Report"
     });
-    sheet.row("Stream", config["name"].as_str().unwrap_or_default());
+    sheet.row("Stream", &config.name);
     sheet.row("Target", session.args.require("target")?);
     sheet.section("Messages");
     sheet.row("Source Messages", report.messages);

@@ -51,7 +51,7 @@ struct Summary {
 
 fn read(session: &Session, backup: &Backup) -> anyhow::Result<Summary> {
     let mut content = Summary::default();
-    let storage = &backup.meta["config"]["storage"];
+    let storage = backup.config.storage;
     // The end marker counts as an entry.
     content.entries = 1;
     backup.read(session, |item| {
@@ -135,7 +135,7 @@ fn info(session: &Session) -> anyhow::Result<()> {
         Value::Null => String::new(),
         other => other.to_string(),
     };
-    let name = text(&config["name"]);
+    let name = &backup.config.name;
     let mut sheet = Sheet::new(format!("Information for backup of Stream {name} in {source}"));
     sheet.section("Configuration");
     for (label, key) in [

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use natterjack_jsapi::stream::{Storage, StreamConfig};
 
 use natterjack_formats::archive::Entry;
 use natterjack_jsapi::GoTime;
@@ -12,12 +13,14 @@ use super::directory::{BackupWriter, stored_size};
 use crate::input::values::now;
 use crate::messaging::received::Received;
 use crate::session::validate_name;
+use crate::typed::lenient;
 
 /// Appends received messages to a new backup.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     target: BackupWriter,
     config: Value,
+    storage: Storage,
     source: Value,
     /// Whether the messages come from a stream, whose sequences are then preserved.
     is_from_stream: bool,
@@ -56,6 +59,7 @@ impl Recorder {
         }
         Ok(Self {
             target: BackupWriter::new(dir)?,
+            storage: lenient::<StreamConfig>(&config).storage,
             config,
             source,
             is_from_stream,
@@ -90,7 +94,7 @@ impl Recorder {
             self.first = seq;
         }
         (self.last, self.count) = (seq, self.count + 1);
-        self.bytes += stored_size(&self.config["storage"], &entry);
+        self.bytes += stored_size(self.storage, &entry);
         Ok(())
     }
 

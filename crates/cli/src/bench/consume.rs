@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_changes::{Count, Effect};
 use natterjack_client::Message;
+use natterjack_jsapi::stream::{Retention, StreamInfo};
 use serde_json::{Value, json};
 
 use super::{Worker, batch_request, stream};
 use crate::jetstream::pull::{self, Pull, set_filters};
 use crate::preview;
 use crate::session::Session;
+use crate::typed::lenient;
 
 /// Maximum wait for messages that should already be stored.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,9 +22,9 @@ pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (stream(session)?, args.require("consumer")?);
     let info = crate::stream::info(session, stream).await?;
-    if info["config"]["retention"] == "workqueue" && !super::is_own(&info) {
-        let stored = info["state"]["messages"].as_u64().unwrap_or(0);
-        let count = Count::AtMost(stored.min(args.count("msgs")?.unwrap_or(u64::MAX)));
+    let StreamInfo { config, state, .. } = lenient(&info);
+    if config.retention == Retention::WorkQueue && !super::is_own(&info) {
+        let count = Count::AtMost(state.messages.min(args.count("msgs")?.unwrap_or(u64::MAX)));
         preview::confirm(
             session,
             &format!("consume from {stream}"),
@@ -146,9 +148,9 @@ impl Worker<'_> {
     pub(super) async fn get(&mut self) -> anyhow::Result<()> {
         let subject = self.direct_get_subject()?;
         let session = self.bench.session;
-        let info = crate::stream::info(session, stream(session)?).await?;
+        let state = crate::stream::state(session, stream(session)?).await?;
         // Start at the first stored sequence; `next_by_subj` skips interior deletes.
-        let mut next = info["state"]["first_seq"].as_u64().unwrap_or(1).max(1) + self.offset;
+        let mut next = state.first_seq.max(1) + self.offset;
         self.start_clock();
         while self.should_continue(self.stats.messages).await {
             let request = serde_json::to_vec(&json!({"seq": next, "next_by_subj": ">"}))?;

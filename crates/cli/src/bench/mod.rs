@@ -15,12 +15,14 @@ use anyhow::{Context as _, anyhow, bail};
 use natterjack_changes::Impact;
 use natterjack_client::{Client, HeaderBlock};
 use natterjack_jsapi::Nanos;
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
 use serde_json::{Value, json};
 
 use crate::files;
 use crate::input::values::to_f64;
 use crate::messaging::publish::SLEEP_FLAG;
 use crate::session::{Session, sleep};
+use crate::typed::lenient;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
@@ -210,14 +212,19 @@ async fn purge(session: &Session, stream: &str) -> anyhow::Result<()> {
         .map(drop)
 }
 
+/// The configuration in `info`. Streams and consumers have the same fields for a name and a description.
+fn shared_settings(info: &Value) -> StreamConfig {
+    lenient::<StreamInfo>(info).config
+}
+
 /// Whether a benchmark created the stream or consumer with this `info`.
 fn is_created_by_bench(info: &Value) -> bool {
-    info["config"]["description"] == DESCRIPTION
+    shared_settings(info).description == DESCRIPTION
 }
 
 /// Whether the stream or consumer with this `info` is the benchmarks' own, which they reuse without asking.
 fn is_own(info: &Value) -> bool {
-    is_created_by_bench(info) && OWN_NAMES.iter().any(|name| info["config"]["name"] == *name)
+    is_created_by_bench(info) && OWN_NAMES.contains(&shared_settings(info).name.as_str())
 }
 
 /// Asks before data of the stream or consumer with this `info` is lost, unless that is the benchmarks' own.

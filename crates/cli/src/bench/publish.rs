@@ -7,12 +7,14 @@ use natterjack_changes::Effect;
 use natterjack_client::jetstream::PublishMessage;
 use natterjack_client::{Bytes, HeaderBlock, JetStream};
 use natterjack_jsapi::headers::{BATCH_COMMIT, BATCH_ID, BATCH_SEQ, MSG_ID};
+use natterjack_jsapi::stream::StreamInfo;
 use rand::RngExt;
 use serde_json::{Value, json};
 
 use super::{DESCRIPTION, Worker, is_created_by_bench, stream};
 use crate::kv::bucket::Kind;
 use crate::session::{Session, parse_response};
+use crate::typed::lenient;
 use crate::{ids, preview};
 
 /// Maximum outstanding acks of a fast batch.
@@ -53,12 +55,10 @@ pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
             .map(drop);
     };
     // A user's stream does not become the benchmarks' own by being used once.
-    config["description"] = current["config"]["description"]
-        .as_str()
-        .unwrap_or_default()
-        .into();
+    let old = lenient::<StreamInfo>(&current).config;
+    config["description"] = old.description.into();
     let mut impact = natterjack_changes::stream::edit(session, &current, &config).await?;
-    if !is_created_by_bench(&current) || current["config"]["subjects"] != config["subjects"] {
+    if !is_created_by_bench(&current) || old.subjects != [subjects] {
         let text = "replaces the stream's subjects and limits".to_owned();
         impact.effects.push(Effect {
             setting: "subjects",
@@ -92,7 +92,7 @@ pub(super) async fn prepare_bucket(session: &Session) -> anyhow::Result<()> {
     };
     if args.is_on("purge") {
         super::purge(session, &stream).await?;
-    } else if !is_created_by_bench(&info) && info["state"]["messages"] != 0 {
+    } else if !is_created_by_bench(&info) && lenient::<StreamInfo>(&info).state.messages != 0 {
         let effect = "overwrites the keys that are numbers, in a bucket that no benchmark created";
         preview::confirm(session, &format!("write to bucket {bucket}"), effect)?;
     }

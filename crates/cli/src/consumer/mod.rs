@@ -8,8 +8,8 @@ pub(crate) mod settings;
 mod show;
 
 use anyhow::bail;
-use natterjack_jsapi::consumer::ConsumerInfo;
-use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -20,10 +20,11 @@ use crate::jetstream::balance::{self, Group};
 use crate::jetstream::listing::{self, Listing};
 use crate::monitoring::graph;
 use crate::preview;
-use crate::session::{Session, from_value, validate_name};
+use crate::session::{Session, validate_name};
 use crate::stream;
 use crate::stream::report::{leaders, number, replicas};
 use crate::stream::show::capitalize;
+use crate::typed::{from_value, lenient};
 
 use crate::view::{Cell, Table, human, outln};
 
@@ -77,7 +78,11 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "consumer graph" => {
             let (stream, consumer) = select_stream_and_consumer(session).await?;
             let title = format!("Statistics of consumer {stream} > {consumer}");
-            let poll = async || Ok(graph::consumer_samples(&info(session, &stream, &consumer).await?));
+            let poll = async || {
+                Ok(graph::consumer_samples(&lenient(
+                    &info(session, &stream, &consumer).await?,
+                )))
+            };
             graph::run(session, &title, poll).await
         }
         _ => bail!("{path} is not implemented"),
@@ -93,12 +98,8 @@ async fn select_consumer(session: &Session, stream: &str) -> anyhow::Result<Stri
         bail!("the name of the consumer is missing");
     }
     let names = session
-        .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+        .names(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
         .await?;
-    let names: Vec<String> = names
-        .iter()
-        .filter_map(|name| name.as_str().map(str::to_owned))
-        .collect();
     if names.is_empty() {
         bail!("stream {stream} has no consumers");
     }
@@ -153,14 +154,14 @@ async fn create_or_update(
     action: &str,
 ) -> anyhow::Result<Value> {
     let mut call = format!("CONSUMER.CREATE.{}", validate_name(stream)?);
-    let named = |key: &str| config[key].as_str().filter(|name| !name.is_empty());
-    if let Some(name) = named("name").or_else(|| named("durable_name")) {
+    let typed: ConsumerConfig = lenient(config);
+    if let Some(name) = [&typed.name, &typed.durable_name]
+        .into_iter()
+        .find(|name| !name.is_empty())
+    {
         call = format!("{call}.{}", validate_name(name)?);
-        if let Some(filter) = config["filter_subject"]
-            .as_str()
-            .filter(|filter| !filter.is_empty())
-        {
-            call = format!("{call}.{filter}");
+        if !typed.filter_subject.is_empty() {
+            call = format!("{call}.{}", typed.filter_subject);
         }
     }
     settings::check_server(session).await?;
@@ -174,7 +175,7 @@ async fn create(session: &Session, stream: &str, config: &Value) -> anyhow::Resu
     let args = &session.args;
     if args.is_on("validate") {
         session.out.json(config)?;
-        from_value::<natterjack_jsapi::consumer::ConsumerConfig>(config)?;
+        from_value::<ConsumerConfig>(config)?;
         return Ok(outln!(session, "\nThe configuration is valid")?);
     }
     if let Some(file) = args.non_empty("output") {
@@ -247,12 +248,12 @@ async fn list(session: &Session) -> anyhow::Result<()> {
     let stream = stream::select_stream(session).await?;
     if session.out.json || session.args.is_on("names") {
         let names = session
-            .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+            .names(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
             .await?;
         if session.out.json {
             return session.out.json(&names.into());
         }
-        for name in names.iter().filter_map(Value::as_str) {
+        for name in names {
             outln!(session, "{name}")?;
         }
         return Ok(());
@@ -308,9 +309,7 @@ async fn remove(session: &Session) -> anyhow::Result<()> {
 
 async fn report(session: &Session) -> anyhow::Result<()> {
     let stream = stream::select_stream(session).await?;
-    let messages = stream::info(session, &stream).await?["state"]["messages"]
-        .as_u64()
-        .unwrap_or(0);
+    let messages = stream::state(session, &stream).await?.messages;
     let Listing {
         found: consumers,
         unavailable,
@@ -474,7 +473,7 @@ async fn pause(session: &Session) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(&response);
     }
-    let left = show::round_to_seconds(Nanos(response["pause_remaining"].as_i64().unwrap_or(0)));
+    let left = show::round_to_seconds(lenient::<ConsumerInfo>(&response).pause_remaining);
     Ok(outln!(
         session,
         "Paused {stream} > {consumer} until {} ({left})",

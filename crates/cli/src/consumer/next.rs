@@ -5,10 +5,13 @@ use std::time::Duration;
 use anyhow::bail;
 use natterjack_client::Message;
 use natterjack_jsapi::Nanos;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
+use serde_json::Value;
 
 use crate::jetstream::pull::{Pull, parse_metadata};
 use crate::messaging::payload;
 use crate::session::Session;
+use crate::typed::lenient;
 use crate::view::{human, outln};
 
 /// The ack payload selected by the flags, and the confirmation to print.
@@ -25,14 +28,16 @@ fn ack_kind(session: &Session) -> Option<(&'static str, &'static str)> {
     }
 }
 
+/// Whether the consumer with this `info` expects acks, as it may under an unknown policy.
+fn needs_ack(info: &Value) -> bool {
+    info["config"]["ack_policy"] != AckPolicy::None.as_str()
+}
+
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (args.require("stream")?, args.require("consumer")?);
     let info = super::info(session, stream, consumer).await?;
-    if info["config"]["deliver_subject"]
-        .as_str()
-        .is_some_and(|subject| !subject.is_empty())
-    {
+    if !lenient::<ConsumerInfo>(&info).config.deliver_subject.is_empty() {
         bail!("consumer {consumer} is a push consumer; use `consumer sub` to receive its messages");
     }
     let wait = args.duration("wait")?.filter(|wait| wait.0 > 0);
@@ -40,7 +45,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         Duration::from_nanos(nanos.unsigned_abs())
     });
     let count = args.count("count")?.unwrap_or(1).max(1);
-    let needs_ack = info["config"]["ack_policy"] != "none";
+    let needs_ack = needs_ack(&info);
     let mut pull = Pull::new(session, stream, consumer).await?;
     pull.request(count, Some(wait)).await?;
     let mut received = 0;
@@ -96,13 +101,12 @@ pub(super) async fn subscribe(session: &Session) -> anyhow::Result<()> {
     let stream = crate::stream::select_stream(session).await?;
     let consumer = super::select_consumer(session, &stream).await?;
     let info = super::info(session, &stream, &consumer).await?;
-    let needs_ack = info["config"]["ack_policy"] != "none";
-    let subject = info["config"]["deliver_subject"].as_str().unwrap_or_default();
+    let needs_ack = needs_ack(&info);
+    let config = lenient::<ConsumerInfo>(&info).config;
+    let subject = &config.deliver_subject;
     if !subject.is_empty() {
         let client = session.client().await?;
-        let group = args
-            .non_empty("deliver-group")
-            .or_else(|| info["config"]["deliver_group"].as_str());
+        let group = args.non_empty("deliver-group").or(Some(&config.deliver_group));
         let mut messages = match group.filter(|group| !group.is_empty()) {
             Some(group) => client.queue_subscribe(subject, group).await?,
             None => client.subscribe(subject).await?,

@@ -1,7 +1,7 @@
 //! The consumer settings that only Natterjack has: their flags, their display and their state.
 
 use anyhow::{anyhow, bail};
-use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::extensions::{
     ConsumerSettings, ConsumerStatus, DEAD_LETTER, MAX_DELAYED, ORDER_BY, POLICY_PREFIX, PREFIX,
 };
@@ -9,7 +9,8 @@ use natterjack_jsapi::extensions::{DEAD_LETTER_EXPIRED, OFF, ON_DEAD_LETTER, ON_
 use serde_json::{Map, Value};
 
 use crate::input::args::Args;
-use crate::session::{Session, from_value, validate_name};
+use crate::session::{Session, validate_name};
+use crate::typed::{from_value, lenient};
 use crate::view::output::log;
 use crate::view::{Sheet, human};
 
@@ -158,8 +159,8 @@ pub(super) async fn warn_if_ignored(session: &Session, info: &Value) -> anyhow::
         ));
         return Ok(());
     }
-    let name = |key: &str| info[key].as_str().unwrap_or_default();
-    let response = request_explanation(session, name("stream_name"), name("name")).await;
+    let info: ConsumerInfo = lenient(info);
+    let response = request_explanation(session, &info.stream_name, &info.name).await;
     match response.and_then(|response| from_value::<ConsumerStatus>(&response)) {
         Ok(status) if status != ConsumerStatus::default() => {}
         Ok(_) => log(format_args!("Warning: the consumer's server ignores {keys}")),

@@ -24,7 +24,8 @@ use crate::input::values::now;
 use crate::jetstream::listing::{self, Listing, Unavailable};
 use crate::server::meta::{self, MetaGroup};
 use crate::server::system::gather_until;
-use crate::session::{NO_META_LEADER, Session, from_value, is_api_error, parse_response, take_server_error};
+use crate::session::{NO_META_LEADER, Session, is_api_error, parse_response, take_server_error};
+use crate::typed::{from_value, list};
 
 /// Consumer lists requested at a time. After this many have failed, the rest are not requested.
 const LISTS_IN_FLIGHT: usize = 16;
@@ -441,10 +442,6 @@ impl Snapshot {
         }
         Ok(())
     }
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 /// One replica of each stream and consumer in JSZ responses, preferring the leader. The key is the domain, account,

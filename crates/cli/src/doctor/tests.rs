@@ -9,7 +9,7 @@ use super::report::Report;
 use super::snapshot::JetStream;
 use super::*;
 use crate::server::meta::MetaGroup;
-use crate::session::from_value;
+use crate::typed::from_value;
 
 fn healthy() -> Snapshot {
     let mut snapshot = Snapshot {

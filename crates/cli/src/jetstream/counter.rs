@@ -1,14 +1,15 @@
 //! `counter`: reads and updates counters in JetStream counter streams.
 
 use anyhow::{Context as _, bail};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use natterjack_client::HeaderBlock;
+use natterjack_client::jetstream::PubAck;
 use natterjack_jsapi::headers::{COUNTER_SOURCES, INCREMENT};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::stored;
 use crate::session::{Session, parse_response};
 use crate::stream;
+use crate::typed::lenient;
 use crate::view::{Cell, Sheet, Table, outln};
 
 /// Runs the command `path`.
@@ -31,36 +32,18 @@ async fn stream_of(session: &Session, subject: &str) -> anyhow::Result<String> {
     if let Some(stream) = session.args.non_empty("stream") {
         return Ok(stream.to_owned());
     }
-    let streams = session
-        .api_paged("STREAM.NAMES", json!({"subject": subject}), "streams")
-        .await?;
-    match streams.as_slice() {
-        [stream] => Ok(stream.as_str().unwrap_or_default().to_owned()),
-        [] => bail!("no stream listens on subject {subject:?}"),
-        _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
-    }
+    stream::storing(session, subject).await
 }
 
 /// Returns the value of a counter and the contribution of each source.
 async fn value(session: &Session, subject: &str) -> anyhow::Result<(String, Value)> {
     let stream = stream_of(session, subject).await?;
-    let stored = session
-        .api(
-            &format!("STREAM.MSG.GET.{stream}"),
-            &json!({"last_by_subj": subject}),
-        )
-        .await?;
-    let message = &stored["message"];
+    let message = stored::get(session, &stream, &stored::last_on(subject)).await?;
     let payload: Value =
-        serde_json::from_slice(&STANDARD.decode(message["data"].as_str().unwrap_or_default())?)
-            .with_context(|| format!("{subject} is not a counter"))?;
-    let headers = STANDARD.decode(message["hdrs"].as_str().unwrap_or_default())?;
-    let headers = String::from_utf8_lossy(&headers).into_owned();
-    let sources = headers
-        .lines()
-        .find_map(|line| line.strip_prefix(COUNTER_SOURCES)?.strip_prefix(':'));
+        serde_json::from_slice(&message.payload).with_context(|| format!("{subject} is not a counter"))?;
+    let sources = message.headers().get(COUNTER_SOURCES);
     let sources = sources
-        .and_then(|text| serde_json::from_str(text.trim()).ok())
+        .and_then(|json| serde_json::from_slice(json).ok())
         .unwrap_or_default();
     let value = payload["val"]
         .as_str()
@@ -96,9 +79,10 @@ async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
             .await?
             .payload(),
     )?;
-    let value = ack["val"]
-        .as_str()
-        .with_context(|| format!("{subject} is stored by a stream that is not a counter stream"))?;
+    let PubAck { value, .. } = lenient(&ack);
+    if value.is_empty() {
+        bail!("{subject} is stored by a stream that is not a counter stream");
+    }
     Ok(outln!(session, "{value}")?)
 }
 

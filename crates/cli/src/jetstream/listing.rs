@@ -9,7 +9,8 @@ use natterjack_jsapi::json::GoFields;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
-use crate::session::{Session, from_value};
+use crate::session::Session;
+use crate::typed::from_value;
 use crate::view::output::log;
 use crate::view::{Table, human};
 

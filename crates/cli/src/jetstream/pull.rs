@@ -5,10 +5,12 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use natterjack_client::{Client, Message, Subscription};
 use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
 use crate::session::{Session, is_api_error, validate_name};
+use crate::typed::lenient;
 
 /// Added to the pull's expiry, so that the server's status normally ends the wait before the local timeout.
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
@@ -182,7 +184,7 @@ pub(crate) async fn create_ephemeral(
                 error
             }
         })?;
-    Ok((name, info["num_pending"].as_u64().unwrap_or(0)))
+    Ok((name, lenient::<ConsumerInfo>(&info).num_pending))
 }
 
 /// Deletes an ephemeral consumer. Errors are ignored, because it expires anyway.

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use natterjack_jsapi::cluster::GroupInfo;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::session::{Session, sleep};
+use crate::typed::lenient;
 
 /// Maximum wait for the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,16 +33,16 @@ pub(crate) async fn run(session: &Session, kind: &str, name: &str) -> anyhow::Re
 
 /// Repeats `info` until it names a leader that took over after `before`. That may be the same server, elected again.
 async fn await_successor(before: &Value, info: impl AsyncFn() -> anyhow::Result<Value>) -> Value {
-    let leadership = |info: &Value| ["leader", "leader_since"].map(|key| info["cluster"][key].clone());
-    let has_leader = |info: &Value| {
-        info["cluster"]["leader"]
-            .as_str()
-            .is_some_and(|name| !name.is_empty())
+    let leadership = |info: &Value| {
+        let group: GroupInfo = lenient(&info["cluster"]);
+        Some((group.leader, group.leader_since)).filter(|(leader, _)| !leader.is_empty())
     };
     let mut limit = FIRST_RESPONSE_TIMEOUT;
     loop {
         match timeout(limit, info()).await {
-            Ok(Ok(info)) if has_leader(&info) && leadership(&info) != leadership(before) => return info,
+            Ok(Ok(info)) if leadership(&info).is_some_and(|new| Some(new) != leadership(before)) => {
+                return info;
+            }
             Ok(_) => sleep(RETRY_DELAY).await,
             Err(_) => limit *= 2,
         }

@@ -12,10 +12,11 @@ use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
 use crate::jetstream::listing::{self, Listing};
 use crate::preview;
-use crate::session::{Session, from_value, is_api_error, validate_name};
+use crate::session::{Session, is_api_error, validate_name};
 use crate::stream::config::placement;
 use crate::stream::show::{self, capitalize};
 use crate::tier;
+use crate::typed::{from_value, lenient};
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 const STORAGE: FieldType = FieldType::Keyword(&[
@@ -134,19 +135,14 @@ fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
     let old = config.clone();
     fields::apply(config, args, FIELDS)?;
     tier::settings::apply(config, &old, args)?;
-    if !(1..=64).contains(&config["max_msgs_per_subject"].as_i64().unwrap_or(1)) && kind == Kind::KeyValue {
-        bail!(
-            "--history {}: must be between 1 and 64",
-            config["max_msgs_per_subject"]
-        );
+    let new: StreamConfig = lenient(config);
+    if !(1..=64).contains(&new.max_msgs_per_subject) && kind == Kind::KeyValue {
+        bail!("--history {}: must be between 1 and 64", new.max_msgs_per_subject);
     }
     if let Some(compress) = args.switch("compress") {
         config["compression"] = if compress { "s2" } else { "none" }.into();
     }
-    let age = config["max_age"]
-        .as_i64()
-        .filter(|age| *age > 0)
-        .unwrap_or(i64::MAX);
+    let age = Some(new.max_age.0).filter(|age| *age > 0).unwrap_or(i64::MAX);
     config["duplicate_window"] = age.min(DUPLICATE_WINDOW_MAX.0).into();
     if let Some(ttl) = args.duration("marker-ttl")? {
         config["allow_msg_ttl"] = true.into();
@@ -158,9 +154,7 @@ fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
             json!({"src": source, "dest": destination, "headers_only": args.is_on("republish-headers")});
     }
     placement(config, args);
-    let bucket_name = kind
-        .bucket(config["name"].as_str().unwrap_or_default())
-        .to_owned();
+    let bucket_name = kind.bucket(&new.name);
     if let Some(mirror) = args.non_empty("mirror") {
         config["mirror"] = json!({"name": kind.stream(mirror)?});
         if let Some(domain) = args.non_empty("mirror-domain") {
@@ -172,7 +166,7 @@ fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
     if args.is_on("no-mirror") {
         remove(config, "mirror");
         config["mirror_direct"] = false.into();
-        config["subjects"] = kind.subjects(&bucket_name).into();
+        config["subjects"] = kind.subjects(bucket_name).into();
     }
     if args.given("source") {
         let source = |bucket: &String| -> anyhow::Result<Value> {

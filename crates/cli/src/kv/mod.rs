@@ -390,9 +390,7 @@ impl Bucket<'_> {
         let lookup = async {
             let counts = crate::stream::messages::subject_counts(self.session, stream, ">").await?;
             let purged = |entry: &Entry| {
-                let stored = counts
-                    .get(&format!("$KV.{}.{}", self.name, entry.key))?
-                    .as_u64()?;
+                let stored = counts.get(&self.store.subject(&entry.key).ok()?)?;
                 Some(stored.saturating_sub(keeps_marker(entry).into()))
             };
             let count = Count::Exactly(deleted.iter().filter_map(purged).sum());

@@ -6,6 +6,7 @@ use std::io::{BufRead, IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use natterjack_client::jetstream::PubAck;
 use natterjack_client::{Client, Events, HeaderBlock};
 use natterjack_jsapi::headers;
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use crate::input::values::{self, now};
 use crate::messaging::template::{self, Values};
 use crate::session::{Session, parse_response, sleep, take_server_error};
+use crate::typed::lenient;
 use crate::view::human;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
@@ -184,26 +186,23 @@ fn report_published(
         human::plural(bytes, "byte")
     ));
     if let Some(ack) = ack {
-        log(format_ack(ack));
+        log(format_ack(&lenient(ack)));
     }
     Ok(())
 }
 
 /// Formats a publish ack.
-fn format_ack(ack: &Value) -> String {
-    let sequence = human::count(ack["seq"].as_u64().unwrap_or(0).into());
-    let mut text = format!(
-        "Stored in Stream: {} Sequence: {sequence}",
-        ack["stream"].as_str().unwrap_or_default()
-    );
-    if let Some(domain) = ack["domain"].as_str() {
-        text += &format!(" Domain: {domain:?}");
+fn format_ack(ack: &PubAck) -> String {
+    let sequence = human::count(ack.seq.into());
+    let mut text = format!("Stored in Stream: {} Sequence: {sequence}", ack.stream);
+    if !ack.domain.is_empty() {
+        text += &format!(" Domain: {:?}", ack.domain);
     }
-    if ack["duplicate"] == true {
+    if ack.duplicate {
         text += " Duplicate: true";
     }
-    if let Some(value) = ack["val"].as_str() {
-        text += &format!(" Counter Value: {value}");
+    if !ack.value.is_empty() {
+        text += &format!(" Counter Value: {}", ack.value);
     }
     text
 }
@@ -289,9 +288,9 @@ async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -
                 if session.out.json {
                     return Ok(session.out.json_line(&ack)?);
                 }
-                let (size, seq) = (&ack["count"], &ack["seq"]);
+                let PubAck { count, seq, .. } = lenient(&ack);
                 log(format_args!(
-                    "Wrote batch ID: {id} Messages: {size} Sequence: {seq}"
+                    "Wrote batch ID: {id} Messages: {count} Sequence: {seq}"
                 ));
             }
         }

@@ -7,7 +7,7 @@ use natterjack_jsapi::extensions::incoming::ConsumerPosition;
 use natterjack_jsapi::{Nanos, errors, json, versioning};
 
 use super::side::{REQUESTS_MAX, Side, concurrently, found};
-use crate::session::from_value;
+use crate::typed::from_value;
 
 /// Whether a consumer moves. Applications use named consumers with a long inactive threshold like durable ones, whereas
 /// clients create their other ephemeral consumers again.

@@ -12,7 +12,8 @@ use natterjack_jsapi::{errors, versioning};
 use serde_json::{Map, Value, json};
 
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
-use crate::session::{from_value, is_api_error};
+use crate::session::is_api_error;
+use crate::typed::from_value;
 
 /// Metadata key of a closed stream, with the fields that closing has replaced.
 const CLOSED: &str = "natterjack.closed";

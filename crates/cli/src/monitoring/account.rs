@@ -12,8 +12,9 @@ use crate::connect::without_password;
 use crate::input::values::now;
 use crate::monitoring::certificates;
 use crate::server::{connections, system};
-use crate::session::{Session, from_value};
+use crate::session::Session;
 use crate::stream::backup;
+use crate::typed::from_value;
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 /// Runs the command `path`.

@@ -4,10 +4,14 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use natterjack_jsapi::account::AccountInfo;
+use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::stream::StreamState;
 use serde_json::Value;
 
 use crate::server::system::{empty_body, request_one};
 use crate::session::{Session, sleep};
+use crate::typed::lenient;
 use crate::view::output::{clear, terminal_size};
 use crate::view::{outln, plot};
 
@@ -22,9 +26,8 @@ fn number(value: &Value) -> u64 {
 }
 
 /// Metrics that `stream graph` plots.
-pub(crate) fn stream_samples(info: &Value) -> Vec<Sample> {
-    let state = &info["state"];
-    let (stored, last) = (number(&state["messages"]), number(&state["last_seq"]));
+pub(crate) fn stream_samples(state: &StreamState) -> Vec<Sample> {
+    let (stored, last) = (state.messages, state.last_seq);
     let removed = last.saturating_sub(stored);
     vec![
         ("Messages Stored", stored, false),
@@ -34,27 +37,28 @@ pub(crate) fn stream_samples(info: &Value) -> Vec<Sample> {
 }
 
 /// Metrics that `consumer graph` plots.
-pub(crate) fn consumer_samples(info: &Value) -> Vec<Sample> {
+pub(crate) fn consumer_samples(info: &ConsumerInfo) -> Vec<Sample> {
     vec![
-        ("Unprocessed Messages", number(&info["num_pending"]), false),
-        ("Outstanding Acks", number(&info["num_ack_pending"]), false),
-        ("Acks / second", number(&info["ack_floor"]["consumer_seq"]), true),
+        ("Unprocessed Messages", info.num_pending, false),
         (
-            "Deliveries / second",
-            number(&info["delivered"]["consumer_seq"]),
-            true,
+            "Outstanding Acks",
+            u64::try_from(info.num_ack_pending).unwrap_or(0),
+            false,
         ),
+        ("Acks / second", info.ack_floor.consumer_seq, true),
+        ("Deliveries / second", info.delivered.consumer_seq, true),
     ]
 }
 
 fn server_samples(varz: &Value, jetstream: bool) -> Vec<Sample> {
     if jetstream {
-        let stats = &varz["jetstream"]["stats"];
+        // A server reports its usage in the same fields as an account.
+        let stats: AccountInfo = lenient(&varz["jetstream"]["stats"]);
         return vec![
-            ("Memory Used", number(&stats["memory"]), false),
-            ("File Used", number(&stats["storage"]), false),
-            ("API Requests / second", number(&stats["api"]["total"]), true),
-            ("API Errors / second", number(&stats["api"]["errors"]), true),
+            ("Memory Used", stats.memory, false),
+            ("File Used", stats.storage, false),
+            ("API Requests / second", stats.api.total, true),
+            ("API Errors / second", stats.api.errors, true),
         ];
     }
     vec![
@@ -126,9 +130,9 @@ mod tests {
 
     #[test]
     fn removed_messages_are_counted() {
-        let info = json!({"state": {"messages": 3, "first_seq": 5, "last_seq": 10}});
+        let info = lenient(&json!({"messages": 3, "first_seq": 5, "last_seq": 10}));
         assert_eq!(stream_samples(&info)[1], ("Messages Removed / second", 7, true));
-        let empty = json!({"state": {"messages": 0, "first_seq": 0, "last_seq": 0}});
+        let empty = lenient(&json!({"messages": 0, "first_seq": 0, "last_seq": 0}));
         assert_eq!(stream_samples(&empty)[1].1, 0);
     }
 }

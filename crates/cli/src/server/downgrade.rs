@@ -1,7 +1,10 @@
 //! `server report downgrade`: lists streams and consumers that a server with a lower API level would not support.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
+use super::jsz;
 use super::system::gather;
 use crate::session::Session;
 use crate::view::{Cell, Table, outln};
@@ -9,8 +12,8 @@ use crate::view::{Cell, Table, outln};
 /// Accounts requested per page.
 const PAGE_SIZE: usize = 256;
 
-fn level(config: &Value) -> u64 {
-    let required = config["metadata"]["_nats.req.level"].as_str();
+fn level(metadata: &BTreeMap<String, String>) -> u64 {
+    let required = metadata.get("_nats.req.level");
     required.and_then(|level| level.parse().ok()).unwrap_or(0)
 }
 
@@ -19,23 +22,18 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let wanted = args.count("api")?.unwrap_or(0);
     let (mut streams, mut consumers) = (Vec::new(), Vec::new());
-    for account in accounts(session).await? {
-        let name = account["name"].as_str().unwrap_or_default();
-        for stream in account["stream_detail"].as_array().into_iter().flatten() {
-            let too_new = level(&stream["config"]) > wanted;
-            let stream_name = stream["name"].as_str().unwrap_or_default();
-            if too_new {
-                streams.push(
-                    json!({"account": name, "name": stream_name, "api_level": level(&stream["config"])}),
-                );
-            }
-            for consumer in stream["consumer_detail"].as_array().into_iter().flatten() {
-                let required = level(&consumer["config"]);
-                if required > wanted || (args.is_on("all") && too_new) {
-                    consumers.push(json!({
-                        "account": name, "stream": stream_name, "name": consumer["name"], "api_level": required,
-                    }));
-                }
+    for stream in jsz::streams(&fetch_pages(session).await?) {
+        let (account, required) = (stream.account, level(&stream.info.config.metadata));
+        let too_new = required > wanted;
+        if too_new {
+            streams.push(json!({"account": account, "name": stream.name, "api_level": required}));
+        }
+        for consumer in &stream.consumers {
+            let required = level(&consumer.config.metadata);
+            if required > wanted || (args.is_on("all") && too_new) {
+                consumers.push(json!({
+                    "account": account, "stream": stream.name, "name": consumer.name, "api_level": required,
+                }));
             }
         }
     }
@@ -81,32 +79,23 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Fetches all pages of account details, with streams and consumers, from all servers.
-async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
-    let mut all = Vec::new();
+async fn fetch_pages(session: &Session) -> anyhow::Result<Vec<Value>> {
+    let (mut all, mut offset) = (Vec::new(), 0);
     loop {
         let request = json!({
-            "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE_SIZE, "offset": next_offset(&all),
+            "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE_SIZE, "offset": offset,
         });
         let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
-        if all.is_empty() {
+        if offset == 0 {
             super::meta::warn_of_offline(&responses);
         }
-        let page = |response: &Value| {
-            response["data"]["account_details"]
-                .as_array()
-                .cloned()
-                .unwrap_or_default()
-        };
-        let pages: Vec<Vec<Value>> = responses.iter().map(page).collect();
-        let is_last = pages.iter().all(|page| page.len() < PAGE_SIZE);
-        all.push(pages.into_iter().flatten().collect::<Vec<_>>());
+        let is_last = responses
+            .iter()
+            .all(|page| jsz::accounts(page).count() < PAGE_SIZE);
+        all.extend(responses);
         if is_last {
-            return Ok(all.into_iter().flatten().collect());
+            return Ok(all);
         }
+        offset += PAGE_SIZE;
     }
-}
-
-/// The offset of the next page.
-fn next_offset(pages: &[Vec<Value>]) -> usize {
-    pages.len() * PAGE_SIZE
 }

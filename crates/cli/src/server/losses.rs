@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use natterjack_changes::Count;
 use serde_json::{Value, json};
 
+use super::jsz;
 use super::meta::{JSZ, has_offline_servers, warn_of_offline};
-use super::replicas::list;
 use super::system::gather;
 use crate::session::Session;
 use crate::view::human::plural;
@@ -16,14 +16,9 @@ pub(super) async fn of_account(session: &Session, account: &str) -> anyhow::Resu
     warn_of_offline(&responses);
     // Every replica reports its stream.
     let mut streams: BTreeMap<&str, u64> = BTreeMap::new();
-    let accounts = responses
-        .iter()
-        .flat_map(|response| list(&response["data"]["account_details"]));
-    for stream in accounts.flat_map(|account| list(&account["stream_detail"])) {
-        let messages = streams
-            .entry(stream["name"].as_str().unwrap_or_default())
-            .or_default();
-        *messages = stream["state"]["messages"].as_u64().unwrap_or(0).max(*messages);
+    for stream in jsz::streams(&responses) {
+        let messages = streams.entry(stream.name).or_default();
+        *messages = stream.info.state.messages.max(*messages);
     }
     let messages = Count::Exactly(streams.values().sum());
     let unseen = if has_offline_servers(&responses) {

@@ -9,8 +9,10 @@ use natterjack_jsapi::errors;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::jsz;
 use super::system::{empty_body, gather, gather_until};
-use crate::session::{Session, from_value, is_api_error, sleep};
+use crate::session::{Session, is_api_error, sleep};
+use crate::typed::lenient;
 use crate::view::output::log;
 use crate::view::{Cell, Table, human, outln};
 use natterjack_findings::replicas::{describe_down, is_down};
@@ -63,11 +65,11 @@ impl MetaGroup {
     fn new(members: &[&Value]) -> Option<Self> {
         let name_of = |response: &Value| text(&response["server"]["name"]).to_owned();
         let best = members.iter().max_by_key(|response| {
-            let leader = text(&view_of(response)["leader"]);
+            let ClusterInfo { leader, .. } = lenient(view_of(response));
             (leader == name_of(response), !leader.is_empty())
         })?;
         let view = view_of(best);
-        let mut cluster: ClusterInfo = from_value(view).ok()?;
+        let mut cluster: ClusterInfo = lenient(view);
         let responded: BTreeSet<String> = members.iter().map(|response| name_of(response)).collect();
         // Only the leader lists all members. A follower omits itself, and may list no peers at all.
         let is_complete = cluster.leader == name_of(best);
@@ -267,10 +269,7 @@ async fn request_removal(session: &Session, name: &str) -> anyhow::Result<Value>
             data["streams"].as_u64().unwrap_or(0),
             data["bytes"].as_u64().unwrap_or(0),
         );
-        let is_moving = streams > 0
-            && data["meta_cluster"]["leader"]
-                .as_str()
-                .is_some_and(|leader| !leader.is_empty());
+        let is_moving = streams > 0 && jsz::has_meta_leader(data);
         if is_moving {
             log(format_args!(
                 "Server {name} still has {} with {}: keep it running",

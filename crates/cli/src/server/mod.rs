@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod connections;
 mod downgrade;
 mod generate;
+pub(crate) mod jsz;
 mod list;
 mod losses;
 pub(crate) mod meta;

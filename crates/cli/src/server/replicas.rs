@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
+use natterjack_jsapi::cluster::{ClusterInfo, PeerInfo};
+use natterjack_jsapi::consumer::{ConsumerInfo, SequenceInfo};
 use serde_json::{Deserializer, Value, json};
 
+use super::jsz::{self, StreamDetail};
 use super::system::{gather, request_one};
 use crate::files;
 use crate::session::Session;
@@ -18,84 +21,68 @@ const IN_SYNC: &str = "IN SYNC";
 /// A server's replica of a stream, or of a consumer.
 #[derive(Debug)]
 struct Replica<'a> {
-    /// The server info from the response envelope.
-    server: &'a Value,
-    account: &'a Value,
-    stream: &'a Value,
-    /// Null for a stream.
-    consumer: &'a Value,
+    stream: &'a StreamDetail<'a>,
+    consumer: Option<&'a ConsumerInfo>,
 }
 
 /// All replicas of one stream or consumer.
 type Group<'a> = Vec<Replica<'a>>;
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+fn leader_of(cluster: Option<&ClusterInfo>) -> &str {
+    cluster.map_or("", |cluster| &cluster.leader)
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
-}
-
-pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+const fn sequences(position: &SequenceInfo) -> [u64; 2] {
+    [position.stream_seq, position.consumer_seq]
 }
 
 impl<'a> Replica<'a> {
-    fn server(&self) -> &'a str {
-        text(&self.server["name"])
+    const fn server(&self) -> &'a str {
+        self.stream.server
     }
 
     /// The replica's cluster info, as its server sees it.
-    fn cluster(&self) -> &'a Value {
-        if self.consumer.is_null() {
-            &self.stream["cluster"]
-        } else {
-            &self.consumer["cluster"]
-        }
+    fn cluster(&self) -> Option<&'a ClusterInfo> {
+        self.consumer
+            .map_or(&self.stream.info.cluster, |consumer| &consumer.cluster)
+            .as_ref()
     }
 
     fn leader(&self) -> &'a str {
-        text(&self.cluster()["leader"])
+        leader_of(self.cluster())
+    }
+
+    fn followers(&self) -> impl Iterator<Item = &'a PeerInfo> {
+        self.cluster().into_iter().flat_map(|cluster| &cluster.replicas)
     }
 
     fn raft_group(&self) -> &'a str {
-        let named = text(&self.cluster()["raft_group"]);
-        if !named.is_empty() {
-            return named;
-        }
-        if self.consumer.is_null() {
-            return text(&self.stream["stream_raft_group"]);
-        }
-        let mut groups = list(&self.stream["consumer_raft_groups"]);
-        let own = groups.find(|group| group["name"] == self.consumer["name"]);
-        own.map_or("", |group| text(&group["raft_group"]))
-    }
-
-    /// Adds the differences between this stream replica and `other` to `found`.
-    fn compare_streams(&self, other: &Self, found: &mut BTreeSet<&'static str>) {
-        let (own, other_state) = (&self.stream["state"], &other.stream["state"]);
-        let differs = |key: &str| own[key] != other_state[key];
-        if differs("messages") && differs("bytes") || differs("first_seq") || differs("last_seq") {
-            found.insert("UNSYNCED");
-        }
-        if !self.leader().is_empty() && !other.leader().is_empty() && self.leader() != other.leader() {
-            found.insert("MULTILEADER");
+        match self.cluster() {
+            Some(cluster) if !cluster.raft_group.is_empty() => &cluster.raft_group,
+            _ => self.stream.raft_group(self.consumer),
         }
     }
 
-    /// Adds the differences between this consumer replica and `other` to `found`.
-    fn compare_consumers(&self, other: &Self, found: &mut BTreeSet<&'static str>) {
-        for (key, state) in [
-            ("delivered", "UNSYNCED:DELIVERED"),
-            ("ack_floor", "UNSYNCED:ACK_FLOOR"),
-        ] {
-            let differs = |seq: &str| self.consumer[key][seq] != other.consumer[key][seq];
-            if differs("stream_seq") || differs("consumer_seq") {
-                found.insert(state);
+    /// Adds the differences between this replica and `other` to `found`.
+    fn compare(&self, other: &Self, found: &mut BTreeSet<&'static str>) {
+        let has_two_leaders = if let (Some(own), Some(others)) = (self.consumer, other.consumer) {
+            if sequences(&own.delivered) != sequences(&others.delivered) {
+                found.insert("UNSYNCED:DELIVERED");
             }
-        }
-        if self.cluster().is_object() && other.cluster().is_object() && self.leader() != other.leader() {
+            if sequences(&own.ack_floor) != sequences(&others.ack_floor) {
+                found.insert("UNSYNCED:ACK_FLOOR");
+            }
+            self.cluster().is_some() && other.cluster().is_some()
+        } else {
+            let (own, others) = (&self.stream.info.state, &other.stream.info.state);
+            if own.messages != others.messages && own.bytes != others.bytes
+                || (own.first_seq, own.last_seq) != (others.first_seq, others.last_seq)
+            {
+                found.insert("UNSYNCED");
+            }
+            !self.leader().is_empty() && !other.leader().is_empty()
+        };
+        if has_two_leaders && self.leader() != other.leader() {
             found.insert("MULTILEADER");
         }
     }
@@ -103,30 +90,23 @@ impl<'a> Replica<'a> {
     /// The status of this replica within its group, with the labels of the official `nats` CLI.
     fn state(&self, group: &Group<'_>) -> String {
         let mut found = BTreeSet::new();
-        let is_stream = self.consumer.is_null();
         for other in group {
-            if is_stream {
-                self.compare_streams(other, &mut found);
-            } else {
-                self.compare_consumers(other, &mut found);
-            }
+            self.compare(other, &mut found);
         }
-        if !is_stream {
-            let last = number(&self.stream["state"]["last_seq"]);
-            if number(&self.consumer["delivered"]["stream_seq"]) > last {
+        if let Some(consumer) = self.consumer {
+            let last = self.stream.info.state.last_seq;
+            if consumer.delivered.stream_seq > last {
                 found.insert("UNSYNCED:DELIVERED_AHEAD_OF_STREAM_SEQ");
             }
-            if number(&self.consumer["ack_floor"]["stream_seq"]) > last {
+            if consumer.ack_floor.stream_seq > last {
                 found.insert("UNSYNCED:ACKFLOOR_AHEAD_OF_STREAM_SEQ");
             }
         }
-        if self.cluster().is_null() {
+        if self.cluster().is_none() {
             found.insert("NO_CLUSTER");
         } else if self.leader().is_empty() {
             found.insert("LEADERLESS");
-        } else if list(&self.cluster()["replicas"])
-            .any(|peer| self.server() == self.leader() && text(&peer["name"]) == self.leader())
-        {
+        } else if self.server() == self.leader() && self.followers().any(|peer| peer.name == self.leader()) {
             found.insert("LEADER_IS_FOLLOWER");
         }
         if found.is_empty() {
@@ -144,78 +124,69 @@ impl<'a> Replica<'a> {
 
     /// The other replicas, as this one sees them.
     fn peers(&self) -> String {
-        let peers = list(&self.cluster()["replicas"]).map(|peer| {
-            let name = text(&peer["name"]);
-            let (current, offline) = (peer["current"] == true, peer["offline"] == true);
-            format!("{name}(current={current},offline={offline})")
-        });
+        let peers = self
+            .followers()
+            .map(|peer| format!("{}(current={},offline={})", peer.name, peer.current, peer.offline));
         peers.collect::<Vec<_>>().join(" ")
     }
 
     fn stream_cells(&self, state: String) -> Vec<Cell> {
-        let of = &self.stream["state"];
+        let of = &self.stream.info.state;
         vec![
-            text(&self.stream["name"]).into(),
+            self.stream.name.into(),
             self.raft_group().into(),
-            text(&self.account["name"]).into(),
+            self.stream.account.into(),
             self.node(),
-            number(&of["messages"]).into(),
-            Cell::bytes(number(&of["bytes"])),
-            number(&of["num_subjects"]).into(),
-            number(&of["num_deleted"]).into(),
-            number(&of["consumer_count"]).into(),
-            number(&of["first_seq"]).into(),
-            number(&of["last_seq"]).into(),
+            of.messages.into(),
+            Cell::bytes(of.bytes),
+            of.num_subjects.into(),
+            of.num_deleted.into(),
+            of.consumer_count.into(),
+            of.first_seq.into(),
+            of.last_seq.into(),
             state.into(),
             self.leader().into(),
             self.peers().into(),
         ]
     }
 
-    fn consumer_cells(&self, state: String) -> Vec<Cell> {
-        let consumer = self.consumer;
-        let sequences = |key: &str| {
-            let (stream, own) = (&consumer[key]["stream_seq"], &consumer[key]["consumer_seq"]);
-            let shown = format!("{} | {}", number(stream), number(own));
-            Cell::new(shown, json!([number(stream), number(own)]))
+    fn consumer_cells(&self, consumer: &ConsumerInfo, state: String) -> Vec<Cell> {
+        let position = |position| {
+            let [stream, own] = sequences(position);
+            Cell::new(format!("{stream} | {own}"), json!([stream, own]))
         };
         vec![
-            text(&consumer["name"]).into(),
-            text(&self.stream["name"]).into(),
+            Cell::from(&consumer.name),
+            self.stream.name.into(),
             self.raft_group().into(),
-            text(&self.account["name"]).into(),
+            self.stream.account.into(),
             self.node(),
-            sequences("delivered"),
-            sequences("ack_floor"),
-            number(&consumer["num_ack_pending"]).into(),
-            number(&consumer["num_redelivered"]).into(),
-            number(&consumer["num_waiting"]).into(),
-            number(&consumer["num_pending"]).into(),
+            position(&consumer.delivered),
+            position(&consumer.ack_floor),
+            consumer.num_ack_pending.into(),
+            consumer.num_redelivered.into(),
+            consumer.num_waiting.into(),
+            consumer.num_pending.into(),
             state.into(),
             self.leader().into(),
-            text(&self.stream["cluster"]["leader"]).into(),
+            leader_of(self.stream.info.cluster.as_ref()).into(),
             self.peers().into(),
         ]
     }
 }
 
-/// Groups the replicas in JSZ responses by account, stream and consumer name. The consumer name is empty for streams.
-fn groups(responses: &[Value], for_consumers: bool) -> BTreeMap<[&str; 3], Group<'_>> {
+/// Groups replicas by account, stream and consumer name. The consumer name is empty for streams.
+fn groups<'a>(streams: &'a [StreamDetail<'a>], for_consumers: bool) -> BTreeMap<[&'a str; 3], Group<'a>> {
     let mut groups: BTreeMap<_, Group<'_>> = BTreeMap::new();
-    for response in responses {
-        for account in list(&response["data"]["account_details"]) {
-            for stream in list(&account["stream_detail"]) {
-                let consumers = list(&stream["consumer_detail"]).filter(|_| for_consumers);
-                for consumer in consumers.chain((!for_consumers).then_some(&Value::Null)) {
-                    let key = [&account["name"], &stream["name"], &consumer["name"]].map(text);
-                    groups.entry(key).or_default().push(Replica {
-                        server: &response["server"],
-                        account,
-                        stream,
-                        consumer,
-                    });
-                }
-            }
+    for stream in streams {
+        let consumers = stream.consumers.iter().filter(|_| for_consumers).map(Some);
+        for consumer in consumers.chain((!for_consumers).then_some(None)) {
+            let key = [
+                stream.account,
+                stream.name,
+                consumer.map_or("", |consumer| &consumer.name),
+            ];
+            groups.entry(key).or_default().push(Replica { stream, consumer });
         }
     }
     for group in groups.values_mut() {
@@ -248,15 +219,12 @@ async fn fetch_jsz(session: &Session, for_consumers: bool) -> anyhow::Result<Vec
 
 /// Requests the HEALTHZ status of `replica` from its server.
 async fn health(session: &Session, replica: &Replica<'_>) -> anyhow::Result<String> {
-    let mut request = json!({"account": replica.account["id"], "stream": replica.stream["name"]});
-    if !replica.consumer.is_null() {
-        request["consumer"] = replica.consumer["name"].clone();
+    let mut request = json!({"account": replica.stream.account_id, "stream": replica.stream.name});
+    if let Some(consumer) = replica.consumer {
+        request["consumer"] = consumer.name.as_str().into();
     }
-    let response = request_one(session, text(&replica.server["id"]), "HEALTHZ", request).await?;
-    let (status, error) = (
-        text(&response["data"]["status"]),
-        text(&response["data"]["error"]),
-    );
+    let response = request_one(session, replica.stream.server_id, "HEALTHZ", request).await?;
+    let [status, error] = ["status", "error"].map(|key| response["data"][key].as_str().unwrap_or_default());
     Ok(format!("{status} {error}").trim_end().to_owned())
 }
 
@@ -265,7 +233,8 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
     let for_consumers = path == "server consumer-check";
     let responses = fetch_jsz(session, for_consumers).await?;
-    let groups = groups(&responses, for_consumers);
+    let streams = jsz::streams(&responses);
+    let groups = groups(&streams, for_consumers);
     let (title, mut headers) = if for_consumers {
         ("Consumers", CONSUMER_HEADERS.to_vec())
     } else {
@@ -286,10 +255,9 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             if !is_wanted("raft-group", replica.raft_group()) || args.is_on("unsynced") && state == IN_SYNC {
                 continue;
             }
-            let mut cells = if for_consumers {
-                replica.consumer_cells(state)
-            } else {
-                replica.stream_cells(state)
+            let mut cells = match replica.consumer {
+                Some(consumer) => replica.consumer_cells(consumer, state),
+                None => replica.stream_cells(state),
             };
             if wants_health {
                 cells.push(health(session, replica).await?.into());
@@ -364,7 +332,8 @@ mod tests {
     }
 
     fn states(responses: &[Value], for_consumers: bool) -> Vec<String> {
-        let groups = groups(responses, for_consumers);
+        let streams = jsz::streams(responses);
+        let groups = groups(&streams, for_consumers);
         assert_eq!(groups.len(), 1);
         let group = groups.values().next().unwrap();
         group.iter().map(|replica| replica.state(group)).collect()

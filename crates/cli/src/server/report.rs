@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use anyhow::bail;
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::account::AccountInfo;
 use serde_json::{Value, json};
 
 use super::meta::{self, MetaGroup};
 use super::system::{gather, with_server_filters};
-use super::{accounts, connections, list};
+use super::{accounts, connections, jsz, list};
 use crate::input::values::{now, to_f64, truncate};
 use crate::session::{Session, sleep};
+use crate::typed::lenient;
 use crate::view::output::{clear, terminal_size};
 use crate::view::{Cell, Table, human, plot};
 
@@ -123,25 +125,24 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
     let mut sums = [0; 9];
     for response in &responses {
         let data = &response["data"];
-        let api = &data["api"];
+        // A server reports its usage in the same fields as an account.
+        let usage: AccountInfo = lenient(data);
         let counts = [
-            &data["streams"],
-            &data["consumers"],
-            &data["messages"],
-            &data["bytes"],
-            &data["memory"],
-            &data["storage"],
-            &api["total"],
-            &api["errors"],
-            &data["meta_cluster"]["pending"],
-        ]
-        .map(number);
+            usage.streams,
+            usage.consumers,
+            number(&data["messages"]),
+            number(&data["bytes"]),
+            usage.memory,
+            usage.storage,
+            usage.api.total,
+            usage.api.errors,
+            number(&data["meta_cluster"]["pending"]),
+        ];
         for (sum, count) in sums.iter_mut().zip(counts) {
             *sum += count;
         }
-        let is_leader = data["meta_cluster"]["leader"] == response["server"]["name"]
-            && response["server"]["name"].is_string();
         let name = response["server"]["name"].as_str().unwrap_or_default();
+        let is_leader = !name.is_empty() && jsz::meta_group(data).is_some_and(|group| group.leader == name);
         let name = names.cell(name).marked(if is_leader { "*" } else { "" });
         let head = [
             name,

@@ -1,12 +1,14 @@
 //! `server cluster rescue`: recovers a cluster that has permanently lost a majority of its servers.
 
 use anyhow::bail;
+use natterjack_jsapi::cluster::ClusterInfo;
 use serde_json::{Value, json};
 
-use super::system;
+use super::{jsz, system};
 use crate::input::prompt;
 use crate::input::values;
 use crate::session::Session;
+use crate::typed::lenient;
 use crate::view::{Cell, Table, human, outln};
 
 /// Shows each server's view of the meta group, and lowers the quorum.
@@ -14,11 +16,10 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let responses = system::gather(session, "$SYS.REQ.SERVER.PING.JSZ", &system::empty_body()).await?;
     let servers = clustered(session, &responses)?;
     let min_online = show(session, &servers)?;
-    let has_leader = |response: &&Value| {
-        let leader = response["data"]["meta_cluster"]["leader"].as_str();
-        leader.is_some_and(|leader| !leader.is_empty())
-    };
-    if servers.iter().any(has_leader) {
+    if servers
+        .iter()
+        .any(|response| jsz::has_meta_leader(&response["data"]))
+    {
         return Ok(outln!(session, "The cluster has a leader: no rescue is needed")?);
     }
     session.out.status(format_args!(
@@ -80,7 +81,7 @@ fn clustered<'a>(session: &Session, responses: &'a [Value]) -> anyhow::Result<Ve
     };
     let servers: Vec<&Value> = responses
         .iter()
-        .filter(|response| domain_of(response) == domain && response["data"]["meta_cluster"].is_object())
+        .filter(|response| domain_of(response) == domain && jsz::meta_group(&response["data"]).is_some())
         .collect();
     if servers.is_empty() {
         let mut domains: Vec<String> = responses
@@ -114,10 +115,10 @@ fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
     let mut min_online = u64::MAX;
     for response in servers {
         let (server, meta) = (&response["server"], &response["data"]["meta_cluster"]);
-        let replicas = meta["replicas"].as_array().into_iter().flatten();
-        let online = replicas.filter(|replica| replica["offline"] != true).count() as u64;
+        let ClusterInfo { replicas, .. } = lenient(meta);
+        let online = replicas.iter().filter(|replica| !replica.offline).count() as u64;
         // Some servers include themselves in the replica list.
-        let own = u64::from(!peer_names(meta).any(|name| *name == server["name"]));
+        let own = u64::from(replicas.iter().all(|replica| server["name"] != replica.name));
         min_online = min_online.min(online + own);
         table.row([
             Cell::from(server["name"].as_str().unwrap_or_default()),
@@ -130,13 +131,4 @@ fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
     }
     session.out.table(&table)?;
     Ok(min_online)
-}
-
-/// Names of the meta group peers that a server lists.
-fn peer_names(meta: &Value) -> impl Iterator<Item = &Value> {
-    meta["replicas"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|replica| &replica["name"])
 }

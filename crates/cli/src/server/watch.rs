@@ -5,6 +5,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use natterjack_jsapi::account::AccountInfo;
+use natterjack_jsapi::cluster::ClusterInfo;
 use regex::Regex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -12,6 +14,7 @@ use tokio::time::Instant;
 use super::list;
 use super::system::gather;
 use crate::session::{Session, sleep, take_server_error};
+use crate::typed::lenient;
 
 use crate::view::output::{clear, log, terminal_size};
 use crate::view::{Cell, Table, human};
@@ -232,13 +235,14 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
         let jetstream = &response["statsz"]["jetstream"];
         let (stats, meta) = (&jetstream["stats"], &jetstream["meta"]);
         let name = response["server"]["name"].as_str().unwrap_or_default();
-        let is_leader = meta["leader"].as_str() == Some(name);
+        let is_leader = !name.is_empty() && lenient::<ClusterInfo>(meta).leader == name;
+        let usage: AccountInfo = lenient(stats);
         let numbers = vec![
             number(&stats["ha_assets"]),
-            number(&stats["memory"]),
-            number(&stats["storage"]),
-            number(&stats["api"]["total"]),
-            number(&stats["api"]["errors"]),
+            usage.memory,
+            usage.storage,
+            usage.api.total,
+            usage.api.errors,
             number(&meta["pending"]),
         ];
         (format!("{name}{}", if is_leader { "*" } else { "" }), numbers)

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_client::{Client, Message};
 use natterjack_files::private;
+use natterjack_jsapi::stream::{Storage, StreamInfo};
 use serde_json::{Value, json};
 
 use super::info;
 use super::unpacked::UnpackedSize;
 use crate::files;
 use crate::session::{Session, validate_name};
+use crate::typed::lenient;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
 
@@ -73,7 +75,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     let snapshot = session
         .api(&format!("STREAM.SNAPSHOT.{}", validate_name(name)?), &request)
         .await?;
-    let bytes = snapshot["state"]["bytes"].as_u64().unwrap_or(0);
+    let bytes = lenient::<StreamInfo>(&snapshot).state.bytes;
     session.out.status(format_args!(
         "Starting backup of Stream {name:?} with {}",
         human::bytes(bytes)
@@ -152,18 +154,19 @@ fn archive_name(client: &Client) -> &'static str {
 /// Backs up all streams, each into its own subdirectory.
 pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
     let target = Path::new(session.args.require("target")?);
-    let names = session.api_paged("STREAM.NAMES", json!({}), "streams").await?;
+    let names = session.names("STREAM.NAMES", json!({}), "streams").await?;
     if names.is_empty() {
         bail!("there are no streams");
     }
     let mut failed = Vec::new();
-    for name in names.iter().filter_map(Value::as_str) {
+    for name in &names {
         let Err(error) = save_stream(session, name, &target.join(name)).await else {
             continue;
         };
         // Before 2.15, a memory stream cannot be backed up; that is a failure only with `--critical-warnings`.
         let info = info(session, name).await;
-        let is_in_memory = info.is_ok_and(|info| info["config"]["storage"] == "memory");
+        let is_in_memory =
+            info.is_ok_and(|info| lenient::<StreamInfo>(&info).config.storage == Storage::Memory);
         let is_unsupported = is_in_memory && archive_name(session.client().await?) == OLD_ARCHIVE;
         if is_unsupported && !session.args.is_on("critical-warnings") {
             session.out.status(format_args!(

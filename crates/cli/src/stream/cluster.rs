@@ -30,11 +30,8 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream cluster peer-remove" => {
             let peer = session.require_or_prompt("peer", "Replica to remove")?;
             let lookup = async {
-                let messages = super::info(session, &stream).await?["state"]["messages"].as_u64();
-                Ok(format!(
-                    "deletes one copy of {}",
-                    Count::Exactly(messages.unwrap_or(0))
-                ))
+                let messages = super::state(session, &stream).await?.messages;
+                Ok(format!("deletes one copy of {}", Count::Exactly(messages)))
             };
             preview::confirm_lookup(
                 session,
@@ -73,7 +70,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "stream graph" => {
             let title = format!("Statistics of stream {stream}");
-            let poll = async || Ok(graph::stream_samples(&super::info(session, &stream).await?));
+            let poll = async || Ok(graph::stream_samples(&super::state(session, &stream).await?));
             graph::run(session, &title, poll).await
         }
         _ => bail!("{path} is not implemented"),

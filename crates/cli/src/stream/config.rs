@@ -1,12 +1,14 @@
 //! Builds stream configurations from flags, files and prompts.
 
 use anyhow::{Context as _, bail};
+use natterjack_jsapi::stream::Placement;
 use serde_json::{Value, json};
 
 use crate::files;
 use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
 use crate::input::{prompt, values};
+use crate::typed::lenient;
 
 const STORAGE: FieldType = FieldType::Keyword(&[
     ("file", "file"),
@@ -203,9 +205,8 @@ pub(crate) fn placement(config: &mut Value, args: &Args) {
     if args.given("tag") || args.given("tags") {
         config["placement"]["tags"] = tags.into();
     }
-    let placement = &config["placement"];
-    let is_empty = placement["cluster"].as_str().unwrap_or_default().is_empty()
-        && placement["tags"].as_array().is_none_or(Vec::is_empty);
+    let placement: Placement = lenient(&config["placement"]);
+    let is_empty = placement.cluster.is_empty() && placement.tags.is_empty();
     if is_empty && let Some(config) = config.as_object_mut() {
         config.remove("placement");
     }

@@ -1,9 +1,12 @@
 //! Commands for stored messages: `stream get`, `rmm`, `subjects` and `gaps`.
 
+use std::collections::BTreeMap;
+
 use anyhow::bail;
 use natterjack_jsapi::errors::NO_MESSAGE_FOUND;
 use natterjack_jsapi::request::MsgGet;
-use serde_json::{Map, Value, json};
+use natterjack_jsapi::stream::StreamInfo;
+use serde_json::{Value, json};
 
 use super::select_stream;
 use crate::input::values;
@@ -11,6 +14,7 @@ use crate::jetstream::stored;
 use crate::messaging::payload;
 use crate::preview;
 use crate::session::Session;
+use crate::typed::lenient;
 use crate::view::{Table, human, outln};
 
 /// The message sequence from the arguments or a prompt.
@@ -79,14 +83,12 @@ pub(crate) async fn subject_counts(
     session: &Session,
     stream: &str,
     filter: &str,
-) -> anyhow::Result<Map<String, Value>> {
-    let mut counts = Map::new();
+) -> anyhow::Result<BTreeMap<String, u64>> {
+    let mut counts = BTreeMap::new();
     loop {
         let request = json!({"subjects_filter": filter, "offset": counts.len()});
-        let mut info = session.api(&format!("STREAM.INFO.{stream}"), &request).await?;
-        let Value::Object(page) = info["state"]["subjects"].take() else {
-            return Ok(counts);
-        };
+        let info = session.api(&format!("STREAM.INFO.{stream}"), &request).await?;
+        let page = lenient::<StreamInfo>(&info).state.subjects;
         let is_last = page.is_empty();
         counts.extend(page);
         if is_last || counts.len() as u64 >= info["total"].as_u64().unwrap_or(0) {
@@ -99,11 +101,7 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let stream = select_stream(session).await?;
     let counts = subject_counts(session, &stream, args.non_empty("filter").unwrap_or(">")).await?;
-    let mut counts: Vec<(String, u64)> = counts
-        .into_iter()
-        .map(|(subject, count)| (subject, count.as_u64().unwrap_or(0)))
-        .collect();
-    counts.sort_unstable();
+    let mut counts: Vec<(String, u64)> = counts.into_iter().collect();
     if args.text("sort") != Some("name") {
         counts.sort_by_key(|(_, count)| *count);
     }
@@ -141,15 +139,14 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
 
 pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
     let stream = select_stream(session).await?;
-    let mut info = session
+    let info = session
         .api(
             &format!("STREAM.INFO.{stream}"),
             &json!({"deleted_details": true}),
         )
         .await?;
-    let deleted = info["state"]["deleted"].take();
     let mut gaps: Vec<(u64, u64)> = Vec::new();
-    for seq in deleted.as_array().into_iter().flatten().filter_map(Value::as_u64) {
+    for seq in lenient::<StreamInfo>(&info).state.deleted {
         match gaps.last_mut() {
             Some((_, last)) if *last + 1 == seq => *last = seq,
             _ => gaps.push((seq, seq)),

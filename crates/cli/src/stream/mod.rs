@@ -13,14 +13,15 @@ mod unpacked;
 mod view;
 
 use anyhow::bail;
-use natterjack_jsapi::stream::StreamInfo;
+use natterjack_jsapi::stream::{Retention, Storage, StreamConfig, StreamInfo, StreamState};
 use serde_json::{Value, json};
 
 use crate::files;
 use crate::input::{fields, prompt};
 use crate::jetstream::listing::{self, Listing};
 use crate::permissions::Violation;
-use crate::session::{Session, from_value, validate_name};
+use crate::session::{Session, validate_name};
+use crate::typed::{from_value, lenient};
 use crate::view::{Cell, Table, human, outln};
 use crate::{preview, tier};
 
@@ -67,15 +68,34 @@ pub(crate) async fn select_stream(session: &Session) -> anyhow::Result<String> {
     if !prompt::is_interactive() || session.args.is_on("no-select") {
         bail!("the name of the stream is missing");
     }
-    let names = session.api_paged("STREAM.NAMES", json!({}), "streams").await?;
-    let names = names.iter().filter_map(|name| name.as_str().map(str::to_owned));
-    let names: Vec<String> = names
-        .filter(|name| session.args.is_on("all") || !is_internal(name))
-        .collect();
+    let mut names = session.names("STREAM.NAMES", json!({}), "streams").await?;
+    names.retain(|name| session.args.is_on("all") || !is_internal(name));
     if names.is_empty() {
         bail!("there are no streams");
     }
     prompt::choose("Which stream", &names)
+}
+
+/// The only stream that stores `subject`.
+pub(crate) async fn storing(session: &Session, subject: &str) -> anyhow::Result<String> {
+    let streams = session
+        .names("STREAM.NAMES", json!({"subject": subject}), "streams")
+        .await?;
+    match streams.as_slice() {
+        [stream] => Ok(stream.clone()),
+        [] => bail!("no stream listens on subject {subject:?}"),
+        _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
+    }
+}
+
+/// Returns the state of stream `name`.
+pub(crate) async fn state(session: &Session, name: &str) -> anyhow::Result<StreamState> {
+    Ok(lenient::<StreamInfo>(&info(session, name).await?).state)
+}
+
+/// Whether consumers affect which messages the stream with this `info` keeps. They may under an unknown retention policy.
+pub(crate) fn retains_by_consumers(info: &Value) -> bool {
+    info["config"]["retention"] != Retention::Limits.as_str()
 }
 
 /// Returns the info of stream `name`.
@@ -107,11 +127,14 @@ pub(crate) fn print(session: &Session, info: Value, only_state: bool) -> anyhow:
 pub(crate) async fn show(session: &Session, only_state: bool) -> anyhow::Result<()> {
     let name = select_stream(session).await?;
     let info = info(session, &name).await?;
-    if session.out.json || info["config"]["storage"] == "memory" {
+    if session.out.json {
         return print(session, info, only_state);
     }
-    let mut sheet = show::sheet(&from_value::<StreamInfo>(&info)?, only_state);
-    if let Some(status) = tier::status(session, &name).await {
+    let info: StreamInfo = from_value(&info)?;
+    let mut sheet = show::sheet(&info, only_state);
+    if info.config.storage != Storage::Memory
+        && let Some(status) = tier::status(session, &name).await
+    {
         sheet.section("Tiered Storage");
         tier::rows(&mut sheet, &status);
     }
@@ -128,7 +151,7 @@ async fn add(session: &Session) -> anyhow::Result<()> {
 fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
     if session.args.is_on("validate") {
         session.out.json(config)?;
-        from_value::<natterjack_jsapi::stream::StreamConfig>(config)?;
+        from_value::<StreamConfig>(config)?;
         outln!(session, "\nThe configuration is valid")?;
     } else if let Some(file) = session.args.non_empty("output") {
         files::write(file, serde_json::to_vec_pretty(config)?)?;
@@ -139,7 +162,7 @@ fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
 }
 
 async fn create(session: &Session, config: Value) -> anyhow::Result<()> {
-    let name = validate_name(config["name"].as_str().unwrap_or_default())?.to_owned();
+    let name = validate_name(&lenient::<StreamConfig>(&config).name)?.to_owned();
     if is_dry_run(session, &config)? {
         return Ok(());
     }
@@ -199,12 +222,12 @@ async fn list(session: &Session) -> anyhow::Result<()> {
     }
     let is_shown = |name: &str| args.is_on("all") || args.is_on("names") || !is_internal(name);
     if args.is_on("names") || session.out.json {
-        let mut names = session.api_paged("STREAM.NAMES", filter, "streams").await?;
-        names.retain(|name| name.as_str().is_some_and(is_shown));
+        let mut names = session.names("STREAM.NAMES", filter, "streams").await?;
+        names.retain(|name| is_shown(name));
         if session.out.json {
             return session.out.json(&names.into());
         }
-        for name in names.iter().filter_map(Value::as_str) {
+        for name in names {
             outln!(session, "{name}")?;
         }
         return Ok(());

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use anyhow::bail;
 use natterjack_client::HeaderBlock;
+use natterjack_jsapi::consumer::ConsumerInfo;
 use serde_json::{Value, json};
 
-use super::{info, select_stream};
+use super::{select_stream, state};
 use crate::input::values::{to_f64, truncate};
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::messaging::template::{self, Values};
 use crate::session::{Session, sleep, take_server_error};
+use crate::typed::lenient;
 use crate::view::human::plural;
 use crate::view::outln;
 
@@ -34,8 +36,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     }
     pull::set_filters(&mut config, args.all("subject"));
     // Later messages are left out: they may be the replay's own, or arrive faster than it goes.
-    let stream_info = info(session, &stream).await?;
-    let last_seq = stream_info["state"]["last_seq"].as_u64().unwrap_or(0);
+    let last_seq = state(session, &stream).await?.last_seq;
     let (consumer, mut pending) = pull::create_ephemeral(session, &stream, config).await?;
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     let client = session.client().await?;
@@ -93,7 +94,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 async fn pending_now(session: &Session, stream: &str, consumer: &str) -> anyhow::Result<u64> {
     let endpoint = format!("CONSUMER.INFO.{stream}.{consumer}");
     let info = session.api(&endpoint, &Value::Null).await?;
-    Ok(info["num_pending"].as_u64().unwrap_or(0))
+    Ok(lenient::<ConsumerInfo>(&info).num_pending)
 }
 
 /// Delay from the start of the replay for a message stored `nanos` after the first one.

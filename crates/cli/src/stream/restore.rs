@@ -9,7 +9,8 @@ use anyhow::{Context as _, bail};
 use natterjack_changes::Count;
 use natterjack_client::{Message, RequestError, Subscription};
 use natterjack_jsapi::errors::{STREAM_NAME_EXIST_RESTORE_FAILED, STREAM_NOT_FOUND};
-use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::request::Restore;
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -19,7 +20,8 @@ use crate::consumer::settings::is_nats_server;
 use crate::files;
 use crate::input::fields;
 use crate::permissions::Violation;
-use crate::session::{NoJetStream, Session, from_value, is_api_error, parse_response, validate_name};
+use crate::session::{NoJetStream, Session, is_api_error, parse_response, validate_name};
+use crate::typed::{from_value, lenient};
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
@@ -52,10 +54,10 @@ impl Backup {
             serde_json::from_str(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
         // The server gets only the configuration and state, not how the backup was made.
         let mut request = json!({"config": manifest["config"], "state": manifest["state"]});
-        let name = validate_name(request["config"]["name"].as_str().unwrap_or_default())?.to_owned();
+        let name = validate_name(&lenient::<Restore>(&request).config.name)?.to_owned();
         if let Some(file) = args.non_empty("config") {
             request["config"] = fields::from_file(file)?;
-            if request["config"]["name"] != name.as_str() {
+            if lenient::<Restore>(&request).config.name != name {
                 bail!("a stream cannot be renamed during a restore");
             }
         }
@@ -267,7 +269,8 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
             let current: StreamState = from_value(&info["state"])?;
             let messages = Count::Exactly(current.messages);
             // A restore that a cluster has left unfinished has no subjects or origins yet.
-            let is_unfinished = has_input(&backup.request["config"]) && !has_input(&info["config"]);
+            let is_unfinished = has_input(&lenient::<Restore>(&backup.request).config)
+                && !has_input(&lenient::<StreamInfo>(&info).config);
             if is_unfinished {
                 bail!(
                     "an unfinished restore has left stream {name}, with {messages}; delete it to restore the backup"
@@ -296,8 +299,8 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
     Ok(true)
 }
 
-fn has_input(config: &Value) -> bool {
-    !(config["subjects"][0].is_null() && config["sources"][0].is_null() && config["mirror"].is_null())
+const fn has_input(config: &StreamConfig) -> bool {
+    !config.subjects.is_empty() || !config.sources.is_empty() || config.mirror.is_some()
 }
 
 /// Whether a stream can be the `saved` one, perhaps with later changes, rather than one that a client has created anew.

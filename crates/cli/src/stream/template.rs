@@ -3,12 +3,14 @@
 
 use anyhow::bail;
 use natterjack_changes::Count;
+use natterjack_jsapi::request::Template;
 use serde_json::{Value, json};
 
 use super::config;
 use crate::jetstream::listing;
 use crate::preview;
-use crate::session::{NoJetStream, Session, from_value, validate_name};
+use crate::session::{NoJetStream, Session, validate_name};
+use crate::typed::from_value;
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -93,10 +95,10 @@ async fn add(session: &Session) -> anyhow::Result<()> {
 
 async fn list(session: &Session) -> anyhow::Result<()> {
     let names = session
-        .api_paged("STREAM.TEMPLATE.NAMES", json!({}), "streams")
+        .names("STREAM.TEMPLATE.NAMES", json!({}), "streams")
         .await?;
     let mut table = Table::new("Stream Templates", &["Name"]);
-    for name in names.iter().filter_map(Value::as_str) {
+    for name in names {
         table.row([name.into()]);
     }
     session.out.table(&table)
@@ -106,11 +108,10 @@ fn print(session: &Session, info: &Value) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(info);
     }
-    let template = &info["config"];
-    let name = template["name"].as_str().unwrap_or_default();
-    let mut sheet = Sheet::new(format!("Information for Stream Template {name}"));
-    let max = template["max_streams"]
-        .as_i64()
+    let template: Template = from_value(&info["config"])?;
+    let mut sheet = Sheet::new(format!("Information for Stream Template {}", template.name));
+    let max = i64::try_from(template.max_streams)
+        .ok()
         .filter(|max| *max < u32::MAX.into());
     sheet.row("Maximum Streams", Cell::limit(max.unwrap_or(-1)));
     let streams = info["streams"].as_array().into_iter().flatten();
@@ -118,6 +119,6 @@ fn print(session: &Session, info: &Value) -> anyhow::Result<()> {
         "Streams",
         &streams.filter_map(Value::as_str).collect::<Vec<_>>().join(", "),
     );
-    super::show::configuration(&mut sheet, &from_value(&template["config"])?);
+    super::show::configuration(&mut sheet, &template.config.unwrap_or_default());
     session.out.sheet(&sheet)
 }

@@ -3,7 +3,7 @@
 use natterjack_jsapi::request::MsgGet;
 use serde_json::json;
 
-use super::{info, select_stream};
+use super::{info, retains_by_consumers, select_stream};
 use crate::input::prompt;
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::jetstream::stored;
@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let page = session.args.count("size")?.unwrap_or(10).clamp(1, PAGE_MAX);
     // A consumer would affect which messages such a stream keeps. A user may be allowed to consume, but not to read the info.
     let info = info(session, &stream).await;
-    if info.is_ok_and(|info| info["config"]["retention"] != "limits") {
+    if info.is_ok_and(|info| retains_by_consumers(&info)) {
         view_without_consumer(session, &stream, page).await
     } else {
         view_with_consumer(session, &stream, page).await

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
 use super::Printer;
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::session::{Session, is_api_error, validate_name};
+use crate::typed::lenient;
 use crate::view::output::log;
 
 const BATCH: u64 = 100;
@@ -80,13 +83,14 @@ async fn direct_start(session: &Session, stream: &str) -> anyhow::Result<Option<
         Err(_) if !is_requested => return Ok(None),
         info => info?,
     };
-    let is_allowed = info["config"]["allow_direct"] == true;
+    let StreamInfo { config, state, .. } = lenient(&info);
+    let is_allowed = config.allow_direct;
     ensure!(
         is_allowed || !is_requested,
         "stream {stream} does not allow direct gets; see `stream edit --allow-direct`"
     );
-    let is_direct = is_allowed && (is_requested || info["config"]["retention"] != "limits");
-    Ok(is_direct.then(|| info["state"]["last_seq"].as_u64().unwrap_or(0)))
+    let is_direct = is_allowed && (is_requested || crate::stream::retains_by_consumers(&info));
+    Ok(is_direct.then_some(state.last_seq))
 }
 
 /// Returns the configuration of the stream being read.
@@ -108,14 +112,7 @@ async fn stream_of(session: &Session) -> anyhow::Result<String> {
         .all("subjects")
         .first()
         .context("specify a stream with --stream, or one of its subjects")?;
-    let streams = session
-        .api_paged("STREAM.NAMES", json!({"subject": subject}), "streams")
-        .await?;
-    match streams.as_slice() {
-        [stream] => Ok(stream.as_str().unwrap_or_default().to_owned()),
-        [] => bail!("no stream listens on subject {subject:?}"),
-        _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
-    }
+    crate::stream::storing(session, subject).await
 }
 
 /// Builds the consumer's configuration from the flags: where to start, and which messages to deliver.
@@ -171,11 +168,9 @@ async fn durable(session: &Session, stream: &str, name: &str) -> anyhow::Result<
         }
         info => info?,
     };
-    if info["config"]["deliver_subject"]
-        .as_str()
-        .is_some_and(|subject| !subject.is_empty())
-    {
+    let info: ConsumerInfo = lenient(&info);
+    if !info.config.deliver_subject.is_empty() {
         bail!("consumer {name} is a push consumer; use `consumer sub` to receive its messages");
     }
-    Ok((name.to_owned(), info["num_pending"].as_u64().unwrap_or(0)))
+    Ok((name.to_owned(), info.num_pending))
 }

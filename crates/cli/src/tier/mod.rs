@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use crate::consumer::settings::is_nats_server;
 use crate::preview;
-use crate::session::{Session, from_value};
+use crate::session::Session;
 use crate::stream::select_stream;
+use crate::typed::from_value;
 use crate::view::{Cell, Sheet, Table, outln};
 
 /// Maximum wait for a status that a command can do without. A nats-server in another domain never answers.

@@ -12,7 +12,8 @@ use natterjack_jsapi::extensions::tier::{FENCED, SavedStream, SavedStreams, TIER
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::session::{NO_META_LEADER, NoJetStream, Session, from_value, is_api_error, parse_response};
+use crate::session::{NO_META_LEADER, NoJetStream, Session, is_api_error, parse_response};
+use crate::typed::from_value;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 

@@ -11,13 +11,15 @@ mod transfer;
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use natterjack_jsapi::extensions::redrive::UNBLOCK;
+use natterjack_jsapi::extensions::ConsumerStatus;
+use natterjack_jsapi::extensions::redrive::{UNBLOCK, Unblocked};
 use serde_json::json;
 
 use self::letters::Reader;
 use self::plan::Plan;
 use self::transfer::{Tally, Transfer};
 use crate::session::Session;
+use crate::typed::lenient;
 use crate::view::human::{self, plural};
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
@@ -180,15 +182,15 @@ pub(super) async fn skip(session: &Session) -> anyhow::Result<()> {
         (None, true) => (json!({"all": true}), "all blocking dead letters".to_owned()),
         _ => bail!("give either --seq or --all; consumer explain lists the blocked keys"),
     };
+    let is_single = !session.args.is_on("all");
     let (stream, consumer) = super::select_stream_and_consumer(session).await?;
     if super::settings::is_nats_server(session).await? {
         bail!("this server is nats-server, which blocks no keys");
     }
     let lookup = async {
-        let blocked = super::info(session, &stream, &consumer).await?["ordering"]["blocked"].as_u64();
-        let count = blocked
-            .unwrap_or(0)
-            .min(if body["seq"].is_u64() { 1 } else { u64::MAX });
+        let status: ConsumerStatus = lenient(&super::info(session, &stream, &consumer).await?);
+        let blocked = status.ordering.map_or(0, |ordering| ordering.blocked);
+        let count = blocked.min(if is_single { 1 } else { u64::MAX });
         Ok(format!(
             "lets later messages overtake {}, which cannot be undone",
             plural(count, "dead letter")
@@ -199,8 +201,8 @@ pub(super) async fn skip(session: &Session) -> anyhow::Result<()> {
     let response = session
         .api(&format!("{UNBLOCK}.{stream}.{consumer}"), &body)
         .await?;
-    let count = response["count"].as_u64().unwrap_or(0);
-    if count == 0 && body["seq"].is_u64() {
+    let count = lenient::<Unblocked>(&response).count;
+    if count == 0 && is_single {
         bail!("{which} blocks no key, or is not stored yet");
     }
     session.out.done(

@@ -10,7 +10,8 @@ use natterjack_subject::is_valid_literal;
 use serde_json::json;
 
 use crate::consumer::settings::request_explanation;
-use crate::session::{Session, from_value, validate_name};
+use crate::session::{Session, validate_name};
+use crate::typed::from_value;
 
 /// The consumer and the dead-letter stream, as they were when the run began.
 #[derive(Debug)]
@@ -96,9 +97,9 @@ impl Plan {
 }
 
 async fn other_consumers(session: &Session, stream: &str, name: &str) -> anyhow::Result<Vec<String>> {
-    let names = session
-        .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+    let mut names = session
+        .names(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
         .await?;
-    let names = names.iter().filter_map(|other| other.as_str());
-    Ok(names.filter(|other| *other != name).map(str::to_owned).collect())
+    names.retain(|other| other != name);
+    Ok(names)
 }

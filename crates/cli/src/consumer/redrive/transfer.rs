@@ -9,7 +9,8 @@ use natterjack_jsapi::json::{self, Base64};
 
 use super::letters::{self, Letter};
 use super::plan::Plan;
-use crate::session::{Session, from_value, is_api_error, sleep};
+use crate::session::{Session, is_api_error, sleep};
+use crate::typed::from_value;
 
 /// How long a run waits for the workers to finish the next message.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);

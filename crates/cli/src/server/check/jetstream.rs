@@ -5,7 +5,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::{ConsumerInfo, PriorityPolicy};
 use natterjack_jsapi::stream::StreamInfo;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::outcome::{Metric, Outcome};
 use super::thresholds::Thresholds;
@@ -15,7 +15,8 @@ use crate::jetstream::listing::{self, Listing, Unavailable};
 use crate::jetstream::stored;
 use crate::kv::bucket::{self, Kind};
 use crate::server::report::percent;
-use crate::session::{Session, from_value};
+use crate::session::Session;
+use crate::typed::from_value;
 use crate::view::human::{self, plural};
 
 pub(super) async fn run(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {

@@ -11,12 +11,14 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail};
 use natterjack_client::HeaderBlock;
+use natterjack_client::jetstream::StoredMessage;
 use natterjack_jsapi::{GoTime, Nanos};
 use regex::bytes::Regex;
 use serde_json::Value;
 
 use crate::files;
 use crate::input::values::{now, to_f64};
+use crate::jetstream::stored;
 use crate::session::Session;
 use crate::view::human;
 use outcome::{Metric, Outcome};
@@ -137,15 +139,11 @@ async fn connection(session: &Session, outcome: &mut Outcome) -> anyhow::Result<
 }
 
 async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
-    use base64::Engine;
     let args = &session.args;
     let (stream, subject) = (args.require("stream")?, args.require("subject")?);
-    let request = serde_json::json!({"last_by_subj": subject});
-    let stored = session.api(&format!("STREAM.MSG.GET.{stream}"), &request).await?;
-    let message = &stored["message"];
-    let payload = message["data"].as_str().unwrap_or_default();
-    let payload = base64::engine::general_purpose::STANDARD.decode(payload)?;
-    let mut time = GoTime::parse(message["time"].as_str().unwrap_or_default()).unwrap_or_default();
+    let StoredMessage {
+        payload, mut time, ..
+    } = stored::get(session, stream, &stored::last_on(subject)).await?;
     if args.is_on("body-timestamp") {
         let text = String::from_utf8_lossy(&payload);
         time = GoTime(

@@ -2,11 +2,13 @@
 
 use anyhow::{Context as _, bail};
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::cluster::PeerInfo;
 use serde_json::{Value, json};
 
 use super::outcome::Outcome;
 use super::{number, seconds, threshold};
 use crate::input::values::to_f64;
+use crate::server::jsz;
 use crate::server::report::gather_endpoint;
 use crate::server::system::{empty_body, request_one};
 use crate::session::Session;
@@ -127,16 +129,11 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
     let responses = gather_endpoint(session, "JSZ", &json!({"leader_only": true}))
         .await
         .context("JSZ API request failed")?;
-    let group = &responses[0]["data"]["meta_cluster"];
-    let leader = group["leader"].as_str().unwrap_or_default();
-    if !group.is_object() || leader.is_empty() {
-        bail!(if group.is_object() {
-            "No leader"
-        } else {
-            "no cluster information"
-        });
+    let group = jsz::meta_group(&responses[0]["data"]).context("no cluster information")?;
+    let (leader, replicas) = (group.leader, group.replicas);
+    if leader.is_empty() {
+        bail!("No leader");
     }
-    let replicas: Vec<&Value> = group["replicas"].as_array().into_iter().flatten().collect();
     let peers = to_f64(replicas.len() as u64 + 1);
     let expected = threshold(session, "expect")?;
     outcome.add_metric("peers", peers, expected, expected, "", "Configured RAFT peers");
@@ -147,11 +144,12 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
         threshold(session, "lag-critical")?,
         seconds(session, "seen-critical")?,
     );
-    let count = |condition: &dyn Fn(&Value) -> bool| replicas.iter().filter(|peer| condition(peer)).count();
-    let offline = count(&|peer| peer["offline"] == true);
-    let outdated = count(&|peer| peer["current"] != true);
-    let inactive = count(&|peer| seen > 0.0 && number(&peer["active"]) / 1e9 > seen);
-    let lagged = count(&|peer| lag > 0.0 && number(&peer["lag"]) > lag);
+    let count =
+        |condition: &dyn Fn(&PeerInfo) -> bool| replicas.iter().filter(|peer| condition(peer)).count();
+    let offline = count(&|peer| peer.offline);
+    let outdated = count(&|peer| !peer.current);
+    let inactive = count(&|peer| seen > 0.0 && to_f64(peer.active.as_u64()) / 1e9 > seen);
+    let lagged = count(&|peer| lag > 0.0 && to_f64(peer.lag) > lag);
     for (name, count, what, help) in [
         ("peer_offline", offline, "offline", "Offline RAFT peers"),
         (

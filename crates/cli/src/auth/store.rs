@@ -5,18 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use data_encoding::BASE32_NOPAD;
+use natterjack_auth::jwt;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha512_256};
 
 use crate::files;
 use crate::input::values::now;
-
-/// JOSE header of every JWT.
-const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
 
 /// The directory tree that holds JWTs and keys.
 #[derive(Debug, Clone)]
@@ -241,27 +235,19 @@ pub(super) fn sign(
     expires: i64,
     nats: &Value,
 ) -> anyhow::Result<String> {
-    let mut claims =
-        json!({"iat": now().0 / 1_000_000_000, "iss": signer.public_key(), "name": name, "sub": subject});
+    let mut claims = json!({"iat": now().0 / 1_000_000_000, "name": name, "sub": subject});
     if expires > 0 {
         claims["exp"] = expires.into();
     }
     claims["nats"] = nats.clone();
-    let id = BASE32_NOPAD.encode(&Sha512_256::digest(claims.to_string().as_bytes()));
-    claims["jti"] = id.into();
-    let token = format!(
-        "{}.{}",
-        URL_SAFE_NO_PAD.encode(HEADER),
-        URL_SAFE_NO_PAD.encode(claims.to_string())
-    );
-    let signature = signer
-        .sign(token.as_bytes())
-        .map_err(|error| anyhow!("cannot sign: {error}"))?;
-    Ok(format!("{token}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    jwt::encode(signer, serde_json::from_value(claims)?).map_err(|error| anyhow!("cannot sign: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     #[test]

@@ -3,11 +3,11 @@
 use anyhow::{Context as _, bail};
 use natterjack_formats::archive::Entry;
 use natterjack_jsapi::GoTime;
+use natterjack_subject::matches;
 use regex::bytes::Regex;
 
 use super::directory::headers;
 use crate::input::args::Args;
-use crate::subscribe::matches;
 
 /// Why a message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +99,11 @@ impl Filters {
             return Some(DropReason::Time);
         }
         let subject = String::from_utf8_lossy(&message.name);
-        let is_in = |filters: &[String]| filters.iter().any(|filter| matches(filter, &subject));
+        let is_in = |filters: &[String]| {
+            filters
+                .iter()
+                .any(|filter| matches(subject.as_bytes(), filter.as_bytes()))
+        };
         if is_in(&self.exclude_subjects) || !(self.subjects.is_empty() || is_in(&self.subjects)) {
             return Some(DropReason::Subject);
         }

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_client::Message;
 use natterjack_jsapi::headers;
+use natterjack_subject::matches;
 use serde_json::{Value, json};
 
-use super::{Printer, matches};
+use super::Printer;
 use crate::messaging::received::Received;
 use crate::session::{Session, sleep};
 
@@ -143,7 +144,7 @@ impl Reader<'_> {
                 || self
                     .filters
                     .iter()
-                    .any(|filter| matches(filter, &message.subject))
+                    .any(|filter| matches(message.subject.as_bytes(), filter.as_bytes()))
             {
                 printer.print(client, &message).await?;
             }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use natterjack_client::{Client, Message};
 use natterjack_jsapi::Nanos;
+use natterjack_subject::matches;
 use tokio::sync::mpsc;
 
 use crate::backups::Recorder;
@@ -210,7 +211,7 @@ impl Printer<'_> {
         let ignored = args
             .all("ignore-subject")
             .iter()
-            .any(|filter| matches(filter, subject));
+            .any(|filter| matches(subject.as_bytes(), filter.as_bytes()));
         if ignored || (args.is_on("match-replies") && !self.match_reply(message)) {
             return Ok(());
         }
@@ -319,29 +320,4 @@ impl Printer<'_> {
 
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Whether `subject` matches the wildcard `filter`.
-pub(crate) fn matches(filter: &str, subject: &str) -> bool {
-    let mut tokens = subject.split('.');
-    for wanted in filter.split('.') {
-        match (wanted, tokens.next()) {
-            (">", Some(_)) => return true,
-            ("*", Some(_)) => {}
-            (wanted, Some(token)) if wanted == token => {}
-            _ => return false,
-        }
-    }
-    tokens.next().is_none()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::matches;
-
-    #[test]
-    fn filters() {
-        assert!(matches("a.*", "a.b") && matches("a.>", "a.b.c") && matches("a", "a"));
-        assert!(!matches("a.*", "a.b.c") && !matches("a.>", "a") && !matches("a.b", "a"));
-    }
 }

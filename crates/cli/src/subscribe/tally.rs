@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use natterjack_client::Message;
+use natterjack_subject::matches;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::matches;
 use crate::input::values::to_f64;
 use crate::session::Session;
 use crate::view::output::{clear, terminal_size};
@@ -42,7 +42,7 @@ pub(super) async fn run(
             let subject = message.subject();
             let name = match subjects
                 .iter()
-                .find(|filter| by_subscription && matches(filter, &subject))
+                .find(|filter| by_subscription && matches(subject.as_bytes(), filter.as_bytes()))
             {
                 Some(filter) => filter.clone(),
                 None if counts.len() < SUBJECTS_MAX || counts.contains_key(&*subject) => subject.into_owned(),

@@ -5,6 +5,8 @@
 //! that the caller already has, and make a bounded number of further read requests through an [`Api`]. If such a request
 //! fails, for example for lack of permission, the count becomes an upper bound.
 //!
+//! [`redrive`] is the one change that this crate makes itself, for both the command line tool and the console.
+//!
 //! Counts describe the moment of the preview; publishers and consumers go on meanwhile. The futures are `Send` if the
 //! `Api` is `Sync` and its futures are `Send`.
 #![forbid(unsafe_code)]
@@ -14,6 +16,7 @@ mod differences;
 mod impact;
 mod interest;
 mod queries;
+pub mod redrive;
 pub mod stream;
 #[cfg(test)]
 mod tests;

@@ -3,12 +3,13 @@
 //! Each request covers a bounded part of the dead-letter stream and says where to continue. The consumer remembers which
 //! dead letters it has taken, so a request can be repeated.
 
+use natterjack_changes::redrive::{self, Answer};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
-use natterjack_jsapi::extensions::redrive::{self, Location, REDRIVE, Redrive};
+use natterjack_jsapi::extensions::redrive::{FULL, Location, REDRIVE, Redrive, Redriven};
 use natterjack_jsapi::extensions::{ConsumerSettings, dead_letter};
-use natterjack_jsapi::json::{self, Base64};
-use natterjack_jsapi::stream::StreamInfo;
+use natterjack_jsapi::json;
+use natterjack_jsapi::stream::{Refusal, StreamInfo};
 use serde_json::{Value, json};
 
 use super::connection::succeeded;
@@ -17,9 +18,6 @@ use super::read::{MESSAGES_MAX, Message, Reader};
 use super::request::{Target, is_name};
 use super::{Connection, Request, Socket};
 use crate::Failure;
-
-/// The error for a message that the consumer cannot take.
-const REFUSED: u64 = 10094;
 
 /// The stream that stores a consumer's dead letters.
 struct Store {
@@ -51,12 +49,11 @@ impl Store {
             };
             name.clone_into(&mut target.stream);
             let info: StreamInfo = decode(&connection.call(&target.api("STREAM.INFO"), &Value::Null).await?)?;
-            let is_renamed = info.config.subject_transform.is_some();
             return Ok(Self {
                 target,
+                filter: redrive::filter(&info.config, &subject),
                 info,
                 other_domain: other_domain.to_owned(),
-                filter: if is_renamed { String::new() } else { subject },
             });
         }
         Err(Failure::new(
@@ -126,40 +123,46 @@ impl Letter {
         letter
     }
 
-    /// Sends the original to the consumer, in parts that fit `max_payload`, and returns the last response.
-    async fn send(
-        &self,
-        connection: &mut Connection<impl Socket>,
-        request: &Request,
-        store: &Store,
-    ) -> Result<Value, Failure> {
+    fn stored_in(&self, store: &Store) -> redrive::Letter<'_> {
         let mut location = Location::default();
         location.domain.clone_from(&store.other_domain);
         location.stream.clone_from(&store.target.stream);
         location.seq = self.message.seq;
         location.time = GoTime::parse(&self.message.time).unwrap_or_default();
-        let mut body = dead_letter::original_headers(&self.message.headers);
-        let mut call = Redrive::default();
-        (call.letter, call.headers_len) = (location, body.len() as u64);
-        (call.seq, call.time) = (self.seq, self.time);
-        call.subject.clone_from(&self.subject);
-        body.extend_from_slice(&self.message.payload);
-        // Base64 and the other fields need the second half.
-        let (mut rest, part_bytes) = (&body[..], (connection.max_payload / 2).max(1));
-        loop {
-            let part;
-            (part, rest) = rest.split_at(rest.len().min(part_bytes));
-            (call.body, call.more) = (Base64(part.to_vec()), !rest.is_empty());
-            let text = String::from_utf8_lossy(&json::to_vec(&call)).into_owned();
-            let response = connection
-                .request(&request.consumer_api(REDRIVE), "", &text)
-                .await?;
-            let response = response.json()?;
-            if response["state"] != redrive::PARTIAL || rest.is_empty() {
-                return Ok(response);
-            }
-            call.offset += part.len() as u64;
+        redrive::Letter {
+            location,
+            headers: &self.message.headers,
+            payload: &self.message.payload,
+            seq: self.seq,
+            subject: &self.subject,
+            time: self.time,
         }
+    }
+}
+
+/// The calls of a redrive, with their subjects.
+struct Calls<'a, S> {
+    connection: &'a mut Connection<S>,
+    redrive: String,
+    delete: String,
+}
+
+impl<S: Socket> redrive::Api for Calls<'_, S> {
+    type Error = Failure;
+
+    async fn redrive(&mut self, request: &Redrive) -> Result<Answer, Failure> {
+        let body = String::from_utf8_lossy(&json::to_vec(request)).into_owned();
+        let response = self.connection.request(&self.redrive, "", &body).await?.json()?;
+        let error = decode::<Refusal>(&response)?.error;
+        match error.and_then(|error| Answer::refusal(&error.into())) {
+            Some(refusal) => Ok(refusal),
+            None => Ok(Answer::State(decode::<Redriven>(&succeeded(response)?)?.state)),
+        }
+    }
+
+    async fn delete(&mut self, seq: u64) -> Result<(), Failure> {
+        let which = json!({"seq": seq, "no_erase": true}).to_string();
+        self.connection.request(&self.delete, "", &which).await.map(drop)
     }
 }
 
@@ -182,7 +185,7 @@ pub(super) async fn redrive(
     request: &Request,
 ) -> Result<Value, Failure> {
     let store = Store::find(connection, request).await?;
-    if store.info.config.deny_delete || store.info.config.sealed {
+    if !redrive::allows_deletes(&store.info.config) {
         let stream = &store.target.stream;
         return Err(Failure::new(
             400,
@@ -192,24 +195,22 @@ pub(super) async fn redrive(
         ));
     }
     let (letters, mut next) = store.read(connection, request).await?;
-    let (mut states, mut refusal) = (Vec::new(), Value::Null);
+    let (mut states, mut refusal, max_payload) = (Vec::new(), None, connection.max_payload);
+    let mut calls = Calls {
+        connection,
+        redrive: request.consumer_api(REDRIVE),
+        delete: store.target.api("STREAM.MSG.DELETE"),
+    };
     for letter in letters {
-        let mut response = letter.send(connection, request, &store).await?;
-        if response["error"]["err_code"] == REFUSED {
-            refusal = response["error"]["description"].take();
-            states.push("refused".into());
-            continue;
-        }
-        let state = succeeded(response)?["state"].take();
-        let is_full = state == redrive::FULL;
-        if state == redrive::DONE {
-            // The response is ignored: the consumer's server may have deleted it by now.
-            let which = json!({"seq": letter.message.seq, "no_erase": true}).to_string();
-            connection
-                .request(&store.target.api("STREAM.MSG.DELETE"), "", &which)
-                .await?;
-        }
-        states.push(state);
+        let answer = redrive::send(&mut calls, letter.stored_in(&store), max_payload).await?;
+        let is_full = answer.is(FULL);
+        states.push(match answer {
+            Answer::State(state) => state,
+            Answer::Refused(error) => {
+                refusal = Some(error.description);
+                "refused".to_owned()
+            }
+        });
         if is_full {
             next = Some(letter.message.seq);
             break;

@@ -1,6 +1,7 @@
 //! Finds the consumer of a redrive, and the stream of its dead letters.
 
 use anyhow::{Context as _, bail};
+use natterjack_changes::redrive;
 use natterjack_client::JetStream;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::extensions::redrive::Location;
@@ -71,7 +72,7 @@ impl Plan {
             )
         })?;
         let dead = js.stream_info(&dead).await?;
-        if dead.config.deny_delete || dead.config.sealed {
+        if !redrive::allows_deletes(&dead.config) {
             let dead = &dead.config.name;
             bail!(
                 "stream {dead} does not allow deletes, so every run would return the same dead letters again"
@@ -82,11 +83,7 @@ impl Plan {
         }
 
         Ok(Self {
-            filter: if dead.config.subject_transform.is_some() {
-                ">".to_owned()
-            } else {
-                subject
-            },
+            filter: redrive::filter(&dead.config, &subject),
             others: other_consumers(session, stream, name).await?,
             consumer,
             js,

@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use natterjack_client::jetstream::ordering::original_headers;
-use natterjack_jsapi::extensions::redrive::{self, Location, REDRIVE, Redrive, Redriven};
-use natterjack_jsapi::json::{self, Base64};
+use natterjack_changes::redrive::{self, Answer, Api};
+use natterjack_jsapi::extensions::redrive::{
+    DONE, FULL, Location, ORIGINAL, QUEUED, REDRIVE, Redrive, Redriven,
+};
+use natterjack_jsapi::json;
 
 use super::letters::{self, Letter};
 use super::plan::Plan;
@@ -17,8 +19,6 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request is repeated, which outlasts an election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The error for a message that the consumer cannot take.
-const REFUSED: u16 = 10094;
 const UNAVAILABLE: u16 = 10008;
 
 #[derive(Debug, Default)]
@@ -34,9 +34,23 @@ pub(super) struct Tally {
     pub(super) undeleted: Vec<Location>,
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Transfer<'a> {
     pub(super) session: &'a Session,
     pub(super) plan: &'a Plan,
+}
+
+impl Api for Transfer<'_> {
+    type Error = anyhow::Error;
+
+    async fn redrive(&mut self, request: &Redrive) -> anyhow::Result<Answer> {
+        let state = self.call(request).await.map(Answer::State);
+        state.or_else(|error| error.downcast_ref().and_then(Answer::refusal).ok_or(error))
+    }
+
+    async fn delete(&mut self, seq: u64) -> anyhow::Result<()> {
+        letters::delete(self.plan, seq).await
+    }
 }
 
 impl Transfer<'_> {
@@ -61,42 +75,32 @@ impl Transfer<'_> {
         location
     }
 
-    /// Sends the original of `letter` in parts of at most `part_bytes`.
-    async fn send(&self, letter: &Letter, part_bytes: usize) -> anyhow::Result<String> {
-        let mut request = Redrive::default();
-        let mut body = original_headers(letter.message.headers().as_bytes());
-        (request.letter, request.headers_len) = (self.location(letter), body.len() as u64);
-        (request.seq, request.time) = (letter.origin.seq, letter.origin.time);
-        request.subject.clone_from(&letter.origin.subject);
-        body.extend_from_slice(&letter.message.payload);
-        let mut rest = &body[..];
-        loop {
-            let part;
-            (part, rest) = rest.split_at(rest.len().min(part_bytes));
-            (request.body, request.more) = (Base64(part.to_vec()), !rest.is_empty());
-            let state = self.call(&request).await?;
-            if state != redrive::PARTIAL || rest.is_empty() {
-                return Ok(state);
-            }
-            request.offset += part.len() as u64;
-        }
+    async fn send(mut self, letter: &Letter, max_payload: usize) -> anyhow::Result<Answer> {
+        let letter = redrive::Letter {
+            location: self.location(letter),
+            headers: letter.message.headers().as_bytes(),
+            payload: &letter.message.payload,
+            seq: letter.origin.seq,
+            subject: &letter.origin.subject,
+            time: letter.origin.time,
+        };
+        redrive::send(&mut self, letter, max_payload).await
     }
 
     /// Hands `batch` to the consumer in order. Returns `false` if that stays full.
     pub(super) async fn send_batch(&self, batch: &[Letter], tally: &mut Tally) -> anyhow::Result<bool> {
-        // Base64 and the other fields need the second half.
-        let max_payload = self.session.client().await?.server_info().max_payload;
-        let part_bytes = (usize::try_from(max_payload)? / 2).max(1);
+        let max_payload = usize::try_from(self.session.client().await?.server_info().max_payload)?;
+        let part_bytes = redrive::part_bytes(max_payload);
         // The consumer collects the parts of one message at a time.
         for group in batch.chunk_by(|one, next| one.size().max(next.size()) <= part_bytes as u64) {
             let (mut open, mut progress_at): (Vec<&Letter>, _) = (group.iter().collect(), Instant::now());
             while !open.is_empty() {
-                let states = join_all(open.iter().map(|letter| self.send(letter, part_bytes))).await;
+                let answers = join_all(open.iter().map(|letter| self.send(letter, max_payload))).await;
                 let mut full = Vec::new();
-                for (letter, state) in open.iter().copied().zip(states) {
-                    match state {
-                        Ok(state) if state == redrive::FULL => full.push(letter),
-                        state => self.count(letter, state, tally).await?,
+                for (letter, answer) in open.iter().copied().zip(answers) {
+                    match answer? {
+                        answer if answer.is(FULL) => full.push(letter),
+                        answer => self.count(letter, &answer, tally),
                     }
                 }
                 if full.len() < open.len() {
@@ -113,31 +117,23 @@ impl Transfer<'_> {
         Ok(true)
     }
 
-    async fn count(
-        &self,
-        letter: &Letter,
-        state: anyhow::Result<String>,
-        tally: &mut Tally,
-    ) -> anyhow::Result<()> {
-        let state = match state {
-            Err(error) if is_api_error(&error, REFUSED) => {
+    fn count(&self, letter: &Letter, answer: &Answer, tally: &mut Tally) {
+        let state = match answer {
+            Answer::State(state) => state.as_str(),
+            Answer::Refused(error) => {
                 tally.refused += 1;
                 tally.last_refusal = format!("; sequence {} was refused: {error}", letter.message.seq);
-                return Ok(());
+                return;
             }
-            state => state?,
         };
-        match state.as_str() {
-            redrive::QUEUED => tally.returned += 1,
-            redrive::ORIGINAL => tally.originals += 1,
+        match state {
+            QUEUED => tally.returned += 1,
+            ORIGINAL => tally.originals += 1,
             _ => tally.already_returned += 1,
         }
-        if state == redrive::DONE {
-            letters::delete(self.plan, letter.message.seq).await?;
-        } else if state != redrive::ORIGINAL && self.plan.location.stream.is_empty() {
+        if !matches!(state, DONE | ORIGINAL) && self.plan.location.stream.is_empty() {
             tally.undeleted.push(self.location(letter));
         }
-        Ok(())
     }
 
     /// Deletes the oldest dead letters whose messages are finished, until one stays unfinished for `patience`.
@@ -145,7 +141,7 @@ impl Transfer<'_> {
         let (mut request, mut progress_at) = (Redrive::default(), Instant::now());
         while let Some(oldest) = tally.undeleted.first() {
             request.letter = oldest.clone();
-            if self.call(&request).await? == redrive::DONE {
+            if self.call(&request).await? == DONE {
                 letters::delete(self.plan, oldest.seq).await?;
                 tally.undeleted.remove(0);
                 progress_at = Instant::now();

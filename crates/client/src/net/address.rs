@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use percent_encoding::percent_decode_str;
+
 use crate::error::ConnectError;
 use crate::limits;
 
@@ -136,30 +138,23 @@ impl Server {
 pub(crate) fn credentials(userinfo: &str) -> Credentials {
     match userinfo.split_once(':') {
         Some((user, password)) => Credentials {
-            user: Some(percent_decode(user)),
-            password: Some(percent_decode(password)),
+            user: Some(unescape(user)),
+            password: Some(unescape(password)),
             token: None,
         },
         None => Credentials {
-            token: Some(percent_decode(userinfo)),
+            token: Some(unescape(userinfo)),
             ..Credentials::default()
         },
     }
 }
 
-/// Decodes escapes such as `%40` in a part of an address. Invalid escapes stay as they are.
-fn percent_decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while let Some(&byte) = bytes.get(at) {
-        let escaped = text
-            .get(at + 1..at + 3)
-            .filter(|_| byte == b'%')
-            .and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        out.push(escaped.unwrap_or(byte));
-        at += if escaped.is_some() { 3 } else { 1 };
-    }
-    String::from_utf8(out).unwrap_or_else(|_| text.to_owned())
+/// Decodes escapes such as `%40`. Invalid escapes stay as they are, and so does all of a text that would not be UTF-8.
+fn unescape(text: &str) -> String {
+    percent_decode_str(text)
+        .decode_utf8()
+        .unwrap_or_else(|_| text.into())
+        .into_owned()
 }
 
 #[cfg(test)]
@@ -195,7 +190,9 @@ mod tests {
             .credentials
             .unwrap();
         assert_eq!(userinfo.password.as_deref(), Some("p@ss%2g"));
-        assert_eq!(percent_decode("%é%"), "%é%");
+        for literal in ["%é%", "%ff%40", "%+1"] {
+            assert_eq!(unescape(literal), literal);
+        }
     }
 
     #[test]

@@ -21,9 +21,6 @@ pub enum ConnectError {
     /// The server violated the protocol.
     #[error("unexpected bytes from the server: {0}")]
     Protocol(String),
-    /// The server requires TLS. Never returned, and kept only for compatibility: TLS failures are [`Tls`](Self::Tls).
-    #[error("the server requires TLS")]
-    TlsRequired,
     /// TLS failed, e.g. because a certificate cannot be read or is not trusted.
     #[error("TLS: {0}")]
     Tls(String),

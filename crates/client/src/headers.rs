@@ -46,8 +46,7 @@ impl HeaderBlock {
         Ok(())
     }
 
-    /// Adds a field of a received message, which need not be UTF-8. Line breaks become spaces.
-    #[doc(hidden)]
+    /// Adds a field of a received message, to pass it on. It need not be UTF-8. Line breaks become spaces.
     pub fn push_received(&mut self, name: &[u8], value: &[u8]) {
         if self.lines.is_empty() {
             headers::start(&mut self.lines);

@@ -1,7 +1,6 @@
 //! Connection options.
 
 use std::future::Future;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,10 +66,6 @@ pub struct ConnectOptions {
     pub(crate) subscription_messages: usize,
     pub(crate) observer: Option<Observer>,
 }
-
-// The callbacks would remove these auto traits, which are part of the released API.
-impl UnwindSafe for ConnectOptions {}
-impl RefUnwindSafe for ConnectOptions {}
 
 impl Default for ConnectOptions {
     fn default() -> Self {

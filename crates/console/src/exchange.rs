@@ -1,9 +1,9 @@
 //! How reports travel between servers, in the system account.
 //!
 //! The collecting server publishes a [`Wanted`] on [`REPORT_SUBJECT`], and then a request on [`IDENTITY_SUBJECT`], which
-//! every version answers. A server that knows the first request accepts it at once and sends its report later, in
+//! nats-server answers too. A server that knows the first request accepts it at once and sends its report later, in
 //! parts that fit `max_payload`. Links keep the order of messages, so a server whose identity arrives without an
-//! acceptance has an older version, and nobody needs to wait for it. A server that [discloses](crate::view::Disclosure)
+//! acceptance is nats-server, and nobody needs to wait for it. A server that [discloses](crate::view::Disclosure)
 //! nothing does not accept either.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,8 +101,8 @@ pub struct Collector {
 pub struct Answers {
     /// The first is that of the collecting server.
     pub reports: Vec<Report>,
-    /// Servers that do not know the request.
-    pub outdated: BTreeSet<String>,
+    /// Servers that did not accept the request.
+    pub without_report: BTreeSet<String>,
     /// Servers that accepted the request, and whose report is late or unreadable.
     pub silent: BTreeSet<String>,
     /// Online servers that a visible stream names, and that the viewer may not see.
@@ -120,7 +120,7 @@ impl Answers {
             .iter()
             .filter(is_off)
             .map(|report| &report.server.server_name);
-        names.chain(&self.outdated).cloned().collect()
+        names.chain(&self.without_report).cloned().collect()
     }
 }
 
@@ -201,7 +201,7 @@ impl Collector {
             match serde_json::from_slice(&responder.json) {
                 Ok(report) => answers.reports.push(report),
                 Err(_) if responder.has_accepted => answers.silent.extend(responder.name),
-                Err(_) => answers.outdated.extend(responder.name),
+                Err(_) => answers.without_report.extend(responder.name),
             }
         }
         answers
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_server_is_not_waited_for_and_a_late_one_is_silent() {
+    fn nats_server_is_not_waited_for_and_a_late_one_is_silent() {
         let mut collector = Collector::new("own");
         let names = BTreeSet::from(["name-old".to_owned()]);
         collector.receive(&identity("own"));
@@ -246,7 +246,7 @@ mod tests {
         }
         assert!(!collector.has_all_reports());
         let answers = collector.finish(Report::default());
-        assert_eq!(answers.outdated, names);
+        assert_eq!(answers.without_report, names);
         assert_eq!(answers.silent, BTreeSet::from(["name-late".to_owned()]));
     }
 }

@@ -1,6 +1,5 @@
 //! The web console: its files, the cluster-wide view that they display, and access to messages with a user's login.
-//! The server supplies the sockets, the clock and the cache.
-#![doc(hidden)]
+//! The server supplies the sockets, the clock and the cache. The crate is internal to it, and has no stable API.
 #![allow(missing_docs, unnameable_types, reason = "internal to the server")]
 
 pub mod api;

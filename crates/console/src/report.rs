@@ -59,7 +59,6 @@ report_types! {
         /// Of the accounts whose session stream this server leads.
         pub mqtt: Vec<MqttEntry>,
         pub slow: Slow,
-        /// Absent in the reports of earlier versions.
         pub findings: Option<Vec<Finding>>,
         /// The accounts with limits or JetStream. In a cluster, one server reports them.
         pub accounts: Vec<AccountUsage>,

@@ -8,7 +8,7 @@
 //! | an account's user | the same | also its account wherever that reaches, as far as it may ask for it |
 //! | a user of the system account | all | all |
 //!
-//! The collecting server applies the table, since older servers report everything to everyone. Each server also decides
+//! The collecting server applies the table, since only it knows the viewer's permissions. Each server also decides
 //! for itself what it sends, as a [`Disclosure`].
 
 mod filter;
@@ -32,7 +32,7 @@ pub enum Audience {
     Guest,
     Account,
     System,
-    /// The console of an earlier version, which shows all that it gets to anybody.
+    /// A request that names no known audience, such as one that a user of the system account sends by hand.
     #[default]
     #[serde(other)]
     Unstated,
@@ -190,7 +190,7 @@ impl Viewer {
             }
         }
         let cluster = reach::own_cluster(&kept);
-        for names in [&mut answers.outdated, &mut answers.silent] {
+        for names in [&mut answers.without_report, &mut answers.silent] {
             names.retain(|name| cluster.contains(name));
         }
         let has_more =
@@ -199,7 +199,7 @@ impl Viewer {
             hidden: reach::limit_members(&mut kept, &cluster),
             is_restricted: kept.len() < count || kept.iter().any(has_more),
             reports: kept,
-            outdated: answers.outdated,
+            without_report: answers.without_report,
             silent: answers.silent,
         }
     }

@@ -52,7 +52,7 @@ const STATES = {
   no_leader: ["no leader", "bad"],
   offline: ["offline", "bad"],
   ok: ["healthy", "good"],
-  outdated: ["older version", "warn"],
+  no_report: ["no report", "warn"],
   paused: ["paused", "muted"],
   silent: ["no answer", "bad"],
   slow: ["slow", "warn"],

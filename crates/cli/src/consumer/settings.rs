@@ -140,8 +140,8 @@ pub(crate) async fn request_explanation(
     session.api(&call, &Value::Null).await
 }
 
-/// Warns unless the server applies the settings of the consumer with this `info`. nats-server and earlier versions of
-/// Natterjack store them as plain metadata.
+/// Warns unless the server applies the settings of the consumer with this `info`. nats-server stores them as plain
+/// metadata.
 pub(super) async fn warn_if_ignored(session: &Session, info: &Value) -> anyhow::Result<()> {
     let mut own = own(&info["config"]);
     own.retain(|_, value| {

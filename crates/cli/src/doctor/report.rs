@@ -156,7 +156,7 @@ impl Report<'_> {
             }
             for finding in &outcome.findings {
                 let command = outcome.remedy.command;
-                // `mend` is the released key. It names the effect too, for programs that show nothing else.
+                // `mend` names the effect too, for programs that show nothing else.
                 let mend = match (command.line(&finding.names), command.effect()) {
                     (Some(line), Some(effect)) => format!("{line}   # {effect}"),
                     (line, _) => line.unwrap_or_default(),

@@ -49,7 +49,7 @@ fn totals(responses: &[Value]) -> Vec<Value> {
                 .fold(0, u64::saturating_add)
                 .into();
         }
-        // Released versions printed this key instead of `subscriptions`.
+        // Scripts read the count under either key.
         account["subs"] = account["subscriptions"].clone();
         account["connection_info"] = connections.into();
         account["server"] = json!(servers);

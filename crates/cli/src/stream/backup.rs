@@ -22,7 +22,7 @@ use crate::view::{human, outln};
 pub(crate) const META: &str = "backup.json";
 /// Archive file name for servers from 2.15 on.
 pub(crate) const ARCHIVE: &str = "stream.arc.s2";
-/// Archive file name for older servers.
+/// Archive file name for nats-server before 2.15.
 pub(crate) const OLD_ARCHIVE: &str = "stream.tar.s2";
 const DEFAULT_CHUNK_BYTES: i64 = 128 * 1024;
 /// A transfer fails if the server sends nothing for this long.
@@ -159,7 +159,7 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
         bail!("there are no streams");
     }
     let mut failed = Vec::new();
-    for name in &names {
+    for name in names.iter().map(String::as_str) {
         let Err(error) = save_stream(session, name, &target.join(name)).await else {
             continue;
         };

@@ -164,12 +164,7 @@ impl Groups {
     fn add_reported(&mut self, reports: &[Report]) {
         for report in reports {
             let name = &report.server.server_name;
-            if report.findings.is_none() {
-                self.add_server(
-                    name,
-                    INCOMPLETE.because("it runs an older version, which reports no findings"),
-                );
-            } else if report.is_partial {
+            if report.is_partial {
                 let cause = "it has more clients, streams or consumers than a report holds, or some streams did not answer in time";
                 self.add_server(name, INCOMPLETE.because(cause));
             }
@@ -211,7 +206,7 @@ fn of_server(row: &ServerRow) -> Option<Problem> {
         ServerState::Ok | ServerState::Hidden => return None,
         ServerState::Offline => rules::SERVER_OFFLINE.because(""),
         ServerState::Silent => INCOMPLETE.because("it is connected, but sent no report in time: it is overloaded, or the system account does not reach it"),
-        ServerState::Outdated => INCOMPLETE.because("it runs an older version, which sends no report"),
+        ServerState::NoReport => INCOMPLETE.because("it sends no report to this console; it may be nats-server"),
         ServerState::Unhealthy => rules::SERVER_UNHEALTHY.because(&row.info.as_ref()?.health_error),
     })
 }

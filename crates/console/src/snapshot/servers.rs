@@ -22,8 +22,8 @@ pub(crate) enum ServerState {
     Offline,
     /// Connected, but its report did not arrive in time.
     Silent,
-    /// Running a version that sends no report.
-    Outdated,
+    /// Sends no report to this console, as with nats-server.
+    NoReport,
     Unhealthy,
     /// Online, and outside of what the viewer may see.
     Hidden,
@@ -32,7 +32,7 @@ pub(crate) enum ServerState {
 
 impl ServerState {
     pub(super) const fn is_unreported(self) -> bool {
-        matches!(self, Self::Silent | Self::Outdated | Self::Hidden)
+        matches!(self, Self::Silent | Self::NoReport | Self::Hidden)
     }
 }
 
@@ -41,7 +41,7 @@ impl From<ServerState> for &'static str {
         match state {
             ServerState::Offline => "offline",
             ServerState::Silent => "silent",
-            ServerState::Outdated => "outdated",
+            ServerState::NoReport => "no_report",
             ServerState::Unhealthy => "unhealthy",
             ServerState::Hidden => "hidden",
             ServerState::Ok => "ok",
@@ -159,7 +159,7 @@ pub(super) fn merge(answers: &Answers, previous: &[ServerRow], now_ms: i64) -> V
         .zip(reports)
         .map(|(at, report)| ServerRow::reported(report, at == 0));
     let unreported = [
-        (&answers.outdated, ServerState::Outdated),
+        (&answers.without_report, ServerState::NoReport),
         (&answers.silent, ServerState::Silent),
         (&answers.hidden, ServerState::Hidden),
     ];

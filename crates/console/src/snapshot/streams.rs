@@ -292,7 +292,7 @@ pub(super) fn merge(sources: &Sources<'_>, servers: &[ServerRow]) -> StreamRow {
         sources.replica(name).is_none()
             && !matches!(
                 state_of(servers, name),
-                ServerState::Silent | ServerState::Outdated
+                ServerState::Silent | ServerState::NoReport
             )
     };
     let name = &sources.config.name;

@@ -85,9 +85,9 @@ fn a_leader_without_a_quorum_is_no_leader() {
 }
 
 #[test]
-fn what_only_an_older_or_silent_server_knows_is_unknown() {
+fn what_only_a_server_without_a_report_knows_is_unknown() {
     let mut answers = answers(vec![report("a", &[], &replica("c", false, 10))]);
-    answers.outdated.insert("c".to_owned());
+    answers.without_report.insert("c".to_owned());
     let assignments = answers.reports[0]
         .meta
         .as_mut()

@@ -61,7 +61,7 @@ export const clientsPage = (params) => stack(
 
 /** @type {Page} */
 export function serversPage(params) {
-  const states = ["offline", "silent", "outdated", "unhealthy", "hidden", "ok"];
+  const states = ["offline", "silent", "no_report", "unhealthy", "hidden", "ok"];
   return stack(
     table({ ...asPage("servers", "Servers", params), columns: SERVERS, states, key: (s) => s.name }),
     topology(),

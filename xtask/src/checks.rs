@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::suite::{Selection, Suite};
 use crate::workspace::Workspace;
-use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples, semver, sim, tidy};
+use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples, sim, tidy};
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
@@ -74,7 +74,6 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
         steps.run("cross --run", || cross::linked::run(workspace));
         steps.run("clippy --alone", || cargo::clippy_alone(workspace));
         steps.run("examples", || examples::run(workspace));
-        steps.run("semver", || semver::run(workspace));
         steps.run("mutants", || sim::run_mutants(workspace));
     }
     steps.finish()

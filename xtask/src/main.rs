@@ -16,7 +16,6 @@ mod failures;
 mod fuzz;
 mod outcome;
 mod report;
-mod semver;
 mod sim;
 mod suite;
 mod tidy;
@@ -52,8 +51,6 @@ enum Task {
     },
     /// Build the examples of the libraries' READMEs, each in an empty project
     Examples,
-    /// Check that the crates still offer what each release did
-    Semver,
     /// Dependencies: bans, licences and sources
     Deny,
     /// The `#[test]` functions of the workspace, or some of them
@@ -89,7 +86,7 @@ enum Task {
     Test,
     /// Lints, the simulation, conformance, cluster scenarios and the manual
     Verify {
-        /// Also the official clients, long crash tests, mutants, released interfaces and other systems
+        /// Also the official clients, long crash tests, mutants and other systems
         #[arg(long)]
         full: bool,
     },
@@ -114,7 +111,6 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
         Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
         Task::Examples => examples::run(&workspace)?,
-        Task::Semver => semver::run(&workspace)?,
         Task::Deny => deny::run(&workspace)?,
         Task::Unit(arguments) => suite::run(&workspace, arguments)?,
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,

@@ -1,26 +1,11 @@
 //! Finds functions that take a tuple instead of separate parameters or a struct. Works on the text of signatures.
 
-/// Released public functions that keep their signature, with the end of their file's path.
-const RELEASED: &[(&str, &str)] = &[
-    ("formats/src/archive.rs", "add"),
-    ("jetstream/src/consumer/ack.rs", "on_ack"),
-    ("jetstream/src/group/calls.rs", "on_ack"),
-];
-
 /// A function with such a parameter.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Packed<'a> {
     /// Line of the parameter, from 1.
     pub(super) line: usize,
     pub(super) function: &'a str,
-}
-
-impl Packed<'_> {
-    /// Whether a release has the function, so that it stays as it is.
-    pub(super) fn is_released(&self, path: &str) -> bool {
-        let is_this = |(file, name): &(&str, &str)| path.ends_with(file) && self.function == *name;
-        RELEASED.iter().any(is_this)
-    }
 }
 
 /// All such parameters in `code`, which has no comments and strings.

@@ -10,12 +10,12 @@ const UNSAFE: &[&str] = &[
     "crates/store/src/disk/platform.rs",
     "crates/server/src/allocator.rs",
 ];
-/// Tests on a simulated clock, where a sleep takes no time and cannot race.
 /// The files that read the kernel's text, which no editor has saved.
 const SYSTEM_FILES: &[&str] = &[
     "crates/net/src/platform/linux.rs",
     "crates/store/src/disk/platform.rs",
 ];
+/// Tests on a simulated clock, where a sleep takes no time and cannot race.
 const SIMULATED_TIME: &str = "crates/raft/src/member/tests/";
 
 // Put together here so that this file does not break its own rules.
@@ -48,6 +48,10 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     if path.ends_with(".rs") {
         code(path, text, &mut findings);
     }
+    if path.starts_with("crates/") && (path.ends_with("/compat.rs") || path.contains("/compat/")) {
+        let text = "a module for old programs: delete it, and give a documented name's upgrade step in the changelog";
+        findings.push(Finding::new("compat", path, 1, text));
+    }
     for (number, line) in (1..).zip(text.lines()) {
         if let Some(place) = PLACES.iter().find(|p| names_place(line, p)) {
             let text = format!("`{place}`: a path of one machine");
@@ -71,8 +75,7 @@ fn code(path: &str, text: &str, findings: &mut Vec<Finding>) {
         .iter()
         .map(|line| only_code(line) + "\n")
         .collect::<String>();
-    let mut packed = parameters::packed(&code);
-    packed.retain(|packed| !packed.is_released(path));
+    let packed = parameters::packed(&code);
     for (at, line) in lines.iter().enumerate() {
         inside_test_module |= begins_test_module(&lines[at..]);
         let is_test = whole_file_is_test || inside_test_module;
@@ -95,6 +98,7 @@ fn code(path: &str, text: &str, findings: &mut Vec<Finding>) {
             },
             findings,
         );
+        attributes(path, at + 1, line, findings);
         if *line == "}" {
             inside_test_module = false;
         }
@@ -163,6 +167,26 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     }
     if found(UNSAFE_KEYWORDS).is_some() && !UNSAFE.contains(&path) {
         add("unsafe", format!("`unsafe` outside {}", UNSAFE.join(", ")));
+    }
+}
+
+/// Refuses the attributes that keep an item public although nobody should use it, also within `cfg_attr`.
+fn attributes(path: &str, number: usize, line: &str, findings: &mut Vec<Finding>) {
+    let code = only_code(line).replace(' ', "").replace("#![", "#[");
+    let Some((_, attribute)) = code.split_once("#[") else {
+        return;
+    };
+    let is_conditional = attribute.starts_with("cfg_attr(");
+    let has = |name: &str| {
+        attribute.starts_with(name) || (is_conditional && attribute.contains(&format!(",{name}")))
+    };
+    if has("deprecated") {
+        let text = "a deprecated item: delete it";
+        findings.push(Finding::new("deprecated", path, number, text));
+    }
+    if has("doc(hidden") {
+        let text = "a hidden item: make it private, or plainly public";
+        findings.push(Finding::new("hidden", path, number, text));
     }
 }
 

@@ -226,9 +226,27 @@ fn parameters_are_no_tuples() {
         code("#[cfg(test)]\nmod tests {\n    fn f(a: (u8, u8)) {}\n}\n"),
         []
     );
-    let released = "//! A file.\npub fn on_ack(message: (u8, u8)) {}\nfn other(a: (u8, u8)) {}\n";
+}
+
+#[test]
+fn items_are_neither_deprecated_nor_hidden() {
+    let item = |attribute: &str| code(&format!("#[{attribute}]\npub fn f() {{}}\n"));
+    assert_eq!(item("deprecated"), [("deprecated", 2)]);
+    assert_eq!(item("deprecated(note = \"use g\")"), [("deprecated", 2)]);
+    assert_eq!(item("cfg_attr(unix, deprecated)"), [("deprecated", 2)]);
+    assert_eq!(item("expect(unused, deprecated)"), []);
+    assert_eq!(item("doc(hidden)"), [("hidden", 2)]);
     assert_eq!(
-        rules("crates/jetstream/src/group/calls.rs", released),
-        [("tuple", 3)]
+        item("cfg_attr(not(feature = \"fuzz\"), doc(hidden))"),
+        [("hidden", 2)]
     );
+    assert_eq!(item("doc(inline)"), []);
+    assert_eq!(code("#![doc(hidden)]\n"), [("hidden", 2)]);
+}
+
+#[test]
+fn crates_have_no_modules_for_old_programs() {
+    assert_eq!(rules("crates/x/src/compat.rs", "//! T.\n"), [("compat", 1)]);
+    assert_eq!(rules("crates/x/src/compat/mod.rs", "//! T.\n"), [("compat", 1)]);
+    assert_eq!(rules("tests/tests/storage/compat.rs", "//! T.\n"), []);
 }

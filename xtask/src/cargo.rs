@@ -1,10 +1,11 @@
 //! The steps that are a cargo command: format, lints and tests.
 
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
 
 use crate::child;
 use crate::failures::Failures;
@@ -88,6 +89,73 @@ pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> 
     );
     built.push(program);
     Ok(())
+}
+
+/// What cargo has built from one target of a package.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Artifact {
+    pub(crate) manifest_path: PathBuf,
+    pub(crate) target: Target,
+    filenames: Vec<PathBuf>,
+}
+
+/// A library, program, example or build script.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Target {
+    pub(crate) name: String,
+    kind: Vec<String>,
+}
+
+impl Artifact {
+    pub(crate) fn is_example(&self) -> bool {
+        self.target.kind == ["example"]
+    }
+
+    /// The file to link, if this is a library.
+    pub(crate) fn library(&self) -> Option<&Path> {
+        let mut files = self.filenames.iter().map(PathBuf::as_path);
+        files.find(|file| file.extension().is_some_and(|ending| ending == "rlib"))
+    }
+
+    /// rustc's list of the files that it has read. Not for examples.
+    pub(crate) fn dep_info(&self) -> Result<PathBuf> {
+        let file = self.filenames.first().context("an artifact without files")?;
+        if self.library().is_some() {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            return Ok(file
+                .with_file_name(name.trim_start_matches("lib"))
+                .with_extension("d"));
+        }
+        // Cargo names only its hard link to, or on macOS its copy of, the executable beside which rustc has put the list.
+        let folder = file.with_file_name(if self.target.kind == ["bin"] { "deps" } else { "" });
+        let (prefix, wanted) = (self.target.name.replace('-', "_") + "-", file.metadata()?);
+        for entry in std::fs::read_dir(folder)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                let found = entry.metadata()?;
+                if (found.len(), found.modified()?) == (wanted.len(), wanted.modified()?) {
+                    return Ok(entry.path().with_extension("d"));
+                }
+            }
+        }
+        anyhow::bail!("no dep-info for {}", file.display())
+    }
+}
+
+/// Builds `targets` as [`build`] does, and returns them with all that they depend on.
+pub(crate) fn artifacts(workspace: &Workspace, targets: &[&str]) -> Result<Vec<Artifact>> {
+    let arguments = [
+        "build",
+        "-q",
+        "--message-format=json-render-diagnostics",
+        "--example=replicated",
+    ];
+    let mut build = child::command(workspace, "cargo", &arguments);
+    let messages = child::output(build.args(WORKSPACE).args(targets).stderr(Stdio::inherit()))?;
+    let artifacts = messages
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok());
+    Ok(artifacts.collect())
 }
 
 /// Returns the path of a tool from crates.io, and first installs it below the target directory if it is missing.

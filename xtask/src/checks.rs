@@ -11,7 +11,9 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::suite::{Selection, Suite};
 use crate::workspace::Workspace;
-use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, examples, sim, tidy};
+use crate::{
+    baseline, cargo, clients, cluster, codegen, conformance, cross, deny, examples, package, sim, tidy,
+};
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
@@ -57,6 +59,12 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     steps.run("codegen --check", || codegen::run(workspace, true));
     steps.run("types of the console", || clients::check_console_types(workspace));
     steps.run("doc tests", || cargo::doc_tests(workspace));
+    steps.run("package", || package::run(workspace, false));
+    let examples = baseline::Examples::prepare(workspace);
+    background.push((
+        "baseline examples",
+        child::in_background(Priority::Low, move || examples?.run()),
+    ));
     // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
     background.push((
@@ -74,6 +82,9 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
         steps.run("cross --run", || cross::linked::run(workspace));
         steps.run("clippy --alone", || cargo::clippy_alone(workspace));
         steps.run("examples", || examples::run(workspace));
+        steps.run("baseline manual", || baseline::manual::run(workspace, &[]));
+        steps.run("cluster-test --scenario upgrade", || cluster::upgrade(workspace));
+        steps.run("package --install", || package::run(workspace, true));
         steps.run("mutants", || sim::run_mutants(workspace));
     }
     steps.finish()

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
+use crate::baseline;
 use crate::cargo::{build, counted_watched, server};
 use crate::child::command;
 use crate::clients::probes;
@@ -20,7 +21,26 @@ pub(crate) struct Arguments {
     given: Vec<String>,
 }
 
+impl Arguments {
+    /// The values of `option`, given as `option value` or `option=value`.
+    fn values(&self, option: &str) -> impl Iterator<Item = &str> {
+        let words = self.given.iter().enumerate();
+        words.filter_map(move |(at, word)| match word.strip_prefix(option)? {
+            "" => self.given.get(at + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        })
+    }
+
+    fn scenarios(&self) -> Vec<&str> {
+        self.values("--scenario")
+            .flat_map(|names| names.split(','))
+            .collect()
+    }
+}
+
 const DRIVER: &str = "cluster-test";
+/// The scenario that starts with an earlier build.
+const UPGRADE: &str = "upgrade";
 /// The scenarios of `cargo xtask test`, which need neither root nor other tools.
 const SMOKE_SCENARIOS: &str = "form,leader-kill";
 
@@ -28,9 +48,25 @@ const SMOKE_SCENARIOS: &str = "form,leader-kill";
 pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
     let mut driver = driver(workspace, DRIVER)?;
     build(workspace, "natterjack")?;
-    let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
-    probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
+    let scenarios = arguments.scenarios();
+    let has = |wanted: &str| {
+        scenarios
+            .iter()
+            .any(|name| name.starts_with(wanted) || *name == "all")
+    };
+    if scenarios != [UPGRADE] {
+        probes::prepare(workspace, &mut driver, has("pauses-"))?;
+    }
+    if has(UPGRADE) && arguments.values("--from").next().is_none() {
+        driver.arg("--from").arg(baseline::server(workspace)?);
+    }
     run(driver.args(&arguments.given))
+}
+
+/// Upgrades a cluster of the baseline, whose server is built first unless it is cached.
+pub(crate) fn upgrade(workspace: &Workspace) -> Result<Outcome> {
+    let given = vec![format!("--scenario={UPGRADE}")];
+    test(workspace, &Arguments { given })
 }
 
 /// Runs the few scenarios of `cargo xtask test`.
@@ -65,4 +101,16 @@ fn run(driver: &mut Command) -> Result<Outcome> {
     })?;
     outcome.times = times;
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scenarios_are_found_in_both_forms() {
+        let words = "--keep --scenario form,upgrade --seed 1 --scenario=tier";
+        let given = words.split(' ').map(str::to_owned).collect();
+        assert_eq!(Arguments { given }.scenarios(), ["form", "upgrade", "tier"]);
+    }
 }

@@ -1,5 +1,6 @@
 //! Development tasks of the workspace: `cargo xtask <command>`.
 
+mod baseline;
 mod bench;
 mod cargo;
 mod checks;
@@ -15,6 +16,7 @@ mod examples;
 mod failures;
 mod fuzz;
 mod outcome;
+mod package;
 mod report;
 mod sim;
 mod suite;
@@ -51,6 +53,15 @@ enum Task {
     },
     /// Build the examples of the libraries' READMEs, each in an empty project
     Examples,
+    /// Check that what the docs of 84b40c44 show still works
+    #[command(subcommand)]
+    Baseline(baseline::Task),
+    /// Pack the published crates, and check their archives outside the checkout
+    Package {
+        /// Also install the programs from the archives, and run the README's first message
+        #[arg(long)]
+        install: bool,
+    },
     /// Dependencies: bans, licences and sources
     Deny,
     /// The `#[test]` functions of the workspace, or some of them
@@ -86,7 +97,7 @@ enum Task {
     Test,
     /// Lints, the simulation, conformance, cluster scenarios and the manual
     Verify {
-        /// Also the official clients, long crash tests, mutants and other systems
+        /// Also the official clients, long crash tests, the upgrade, installing, mutants and other systems
         #[arg(long)]
         full: bool,
     },
@@ -111,6 +122,8 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
         Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
         Task::Examples => examples::run(&workspace)?,
+        Task::Baseline(task) => baseline::run(&workspace, task)?,
+        Task::Package { install } => package::run(&workspace, *install)?,
         Task::Deny => deny::run(&workspace)?,
         Task::Unit(arguments) => suite::run(&workspace, arguments)?,
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,

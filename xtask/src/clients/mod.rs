@@ -151,7 +151,7 @@ fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome
 
 /// Runs a program, and returns its counts. Counts are lines like `3 passed, 0 failed`; a
 /// program without any counts as one test.
-fn counted(command: &mut Command) -> Result<Outcome> {
+pub(crate) fn counted(command: &mut Command) -> Result<Outcome> {
     let mut counts = Outcome::default();
     let mut counted = false;
     let mut failures = Failures::default();
@@ -180,7 +180,7 @@ fn built(workspace: &Workspace, language: &str) -> PathBuf {
 }
 
 /// The sorted stems of a folder's files with this extension.
-fn stems(folder: &Path, ending: &str) -> Result<Vec<String>> {
+pub(crate) fn stems(folder: &Path, ending: &str) -> Result<Vec<String>> {
     let mut stems = Vec::new();
     for entry in std::fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

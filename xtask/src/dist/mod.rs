@@ -32,7 +32,7 @@ const SHELLS: [(&str, &str); 3] = [
 ];
 
 /// The packages that cargo builds the programs from.
-const PACKAGES: [&str; 2] = ["natterjack-server", "natterjack-cli"];
+pub(crate) const PACKAGES: [&str; 2] = ["natterjack-server", "natterjack-cli"];
 
 /// Whether packages are compressed. Tests save the time.
 #[derive(Clone, Copy, PartialEq, Eq)]

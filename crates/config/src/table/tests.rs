@@ -43,7 +43,10 @@ fn check<T>(section: &Section<T>, place: &str) {
             within(&format!("{spelling}: {}", key.example));
         }
         let other = within(&format!("{name}: {}", key.example));
-        if !key.about.starts_with("No effect") && key.example != "\"\"" {
+        if key.example == "[]" {
+            // Entries of `imports` and `exports` need a second account: see `options_carry_imports`.
+            assert_eq!(other, base, "{name}");
+        } else if !key.about.starts_with("No effect") && key.example != "\"\"" {
             assert_ne!(other, base, "{name}: {}", key.example);
         }
         let changed = changes(&base, &other);

@@ -58,7 +58,13 @@ async fn default_grants_bind_a_client_with_the_token() -> Outcome {
 #[tokio::test]
 async fn a_leaf_node_is_closed_when_its_user_gets_a_private_inbox() -> Outcome {
     let ports = Ports::new()?;
-    let config = |permissions: &str| accounts(permissions, "") + &ports.for_users(|_| None);
+    let config = |permissions: &str| {
+        let user = format!("{{ user: anna, password: anna, permissions {{ {permissions} }} }}");
+        format!(
+            "authorization {{ users: [ {user} ] }}\n{}",
+            ports.for_users(|_| None)
+        )
+    };
     let mut server = Server::with_config(&config("")).await?;
     let socket = ports.dial(&server, Listener::Leaf).await?;
     let leaf = Wire::log_in(socket, Listener::Leaf, None, &Credentials::user("anna")).await?;

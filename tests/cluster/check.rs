@@ -70,14 +70,15 @@ pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<S
     found
 }
 
-async fn lead(js: &Context, name: &str) -> Outcome {
-    eventually(&format!("{name} leads the stream"), RECOVERY_TIMEOUT, || async {
-        let section = placement(js).await.unwrap_or_default();
-        if section["leader"] == name {
+/// Makes the server `name` the leader of `stream`.
+pub(crate) async fn lead(js: &Context, stream: &str, name: &str) -> Outcome {
+    eventually(&format!("{name} leads {stream}"), RECOVERY_TIMEOUT, || async {
+        let info = api(js, &format!("STREAM.INFO.{stream}"), &json!({})).await;
+        if info.unwrap_or_default()["cluster"]["leader"] == name {
             return Ok(Some(()));
         }
         let body = json!({ "placement": { "preferred": name } });
-        let _asked_again = api(js, &format!("STREAM.LEADER.STEPDOWN.{STREAM}"), &body).await;
+        let _asked_again = api(js, &format!("STREAM.LEADER.STEPDOWN.{stream}"), &body).await;
         Ok(None)
     })
     .await
@@ -132,7 +133,7 @@ pub(crate) async fn check(cluster: &Cluster, told: &Replies, replicas: usize) ->
         // Requests time out after a second, and an election may change the stream's leader.
         let read = || async {
             if replicas > 1 {
-                lead(&js, name).await?;
+                lead(&js, STREAM, name).await?;
             }
             messages(&js).await
         };

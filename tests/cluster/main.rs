@@ -53,7 +53,7 @@ struct Arguments {
     /// Another server, such as nats-server
     #[arg(long)]
     server: Option<PathBuf>,
-    /// An earlier build, for `upgrade`
+    /// The build that `upgrade` starts with; xtask names that of 84b40c44 by default
     #[arg(long)]
     from: Option<PathBuf>,
     /// Streams that `many-streams` and `many-writers` make

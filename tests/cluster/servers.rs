@@ -1,6 +1,7 @@
 //! The server processes of one cluster, each with its store, log and network namespace.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -28,13 +29,12 @@ pub(crate) struct Node {
     client: u16,
     monitor: u16,
     cluster: u16,
+    mqtt: u16,
     pub(crate) folder: PathBuf,
     pub(crate) process: Option<Process>,
     pub(crate) is_stopped: bool,
     /// Another build than the cluster's.
     pub(crate) build: Option<PathBuf>,
-    /// Whether it runs standalone.
-    pub(crate) is_alone: bool,
 }
 
 /// Servers that know each other.
@@ -50,6 +50,8 @@ pub(crate) struct Cluster {
     pub(crate) given: ScenarioOptions,
     /// The keys of the `jetstream` block that are about file storage.
     pub(crate) storage: String,
+    /// Whether the servers listen for MQTT.
+    pub(crate) has_mqtt: bool,
 }
 
 /// Options of the driver that scenarios ask for.
@@ -75,6 +77,7 @@ impl Cluster {
             production: None,
             given: ScenarioOptions::default(),
             storage: "max_file: 4GB".to_owned(),
+            has_mqtt: false,
         };
         if keep {
             cluster.kept = cluster.folder.take().ok_or("no folder")?.keep();
@@ -93,11 +96,11 @@ impl Cluster {
     pub(crate) fn add(&mut self) -> Outcome<usize> {
         let n = self.nodes.len() + 1;
         let place = Namespace::new(n)?;
-        let (client, monitor, cluster) = if can_cut() {
-            (4222, 8222, 6222)
+        let (client, monitor, cluster, mqtt) = if can_cut() {
+            (4222, 8222, 6222, 1883)
         } else {
-            let ports = free_ports(3)?;
-            (ports[0], ports[1], ports[2])
+            let ports = free_ports(4)?;
+            (ports[0], ports[1], ports[2], ports[3])
         };
         let folder = self.kept.join(format!("n{n}"));
         std::fs::create_dir_all(&folder)?;
@@ -107,11 +110,11 @@ impl Cluster {
             client,
             monitor,
             cluster,
+            mqtt,
             folder,
             process: None,
             is_stopped: false,
             build: None,
-            is_alone: false,
         });
         Ok(n - 1)
     }
@@ -120,8 +123,8 @@ impl Cluster {
     pub(crate) fn use_loopback(&mut self) -> Outcome {
         self.production = None;
         for node in &mut self.nodes {
-            let ports = free_ports(3)?;
-            (node.client, node.monitor, node.cluster) = (ports[0], ports[1], ports[2]);
+            let ports = free_ports(4)?;
+            (node.client, node.monitor, node.cluster, node.mqtt) = (ports[0], ports[1], ports[2], ports[3]);
             node.place = Namespace::LOOPBACK;
         }
         Ok(())
@@ -139,6 +142,7 @@ impl Cluster {
             client,
             monitor,
             cluster,
+            mqtt,
             folder,
             ..
         } = &self.nodes[n];
@@ -149,44 +153,32 @@ impl Cluster {
             folder.join("store"),
             self.storage
         );
-        if !self.nodes[n].is_alone {
-            // Not for a server alone: beside other accounts, commit 176696d gives `$G` no JetStream.
-            let password = self.production.as_ref().map_or(PASSWORD, |_| HASH);
-            writeln!(
-                text,
-                "accounts {{ $SYS {{ users: [ {{ user: sys, password: \"{password}\" }} ] }} }}"
-            )?;
-            text.push_str("lame_duck_grace_period: \"1s\", lame_duck_duration: \"30s\"\n");
-            let mut routes = String::new();
-            for (number, node) in (1..).zip(&self.nodes) {
-                let host = match self.production {
-                    Some(_) => format!("route:{PASSWORD}@{}", production::host(number)),
-                    None => node.place.ip.to_string(),
-                };
-                write!(routes, "\"nats://{host}:{}\", ", node.cluster)?;
-            }
-            let security = match &self.production {
-                Some(production) => production.secure_routes(&self.kept, n + 1, *cluster)?,
-                None => String::new(),
-            };
-            writeln!(
-                text,
-                "cluster {{ name: C, listen: \"{ip}:{cluster}\", routes: [ {routes}]\n{security}}}"
-            )?;
+        if self.has_mqtt {
+            writeln!(text, "mqtt {{ listen: \"{ip}:{mqtt}\" }}")?;
         }
+        let password = self.production.as_ref().map_or(PASSWORD, |_| HASH);
+        writeln!(
+            text,
+            "accounts {{ $SYS {{ users: [ {{ user: sys, password: \"{password}\" }} ] }} }}"
+        )?;
+        text.push_str("lame_duck_grace_period: \"1s\", lame_duck_duration: \"30s\"\n");
+        let mut routes = String::new();
+        for (number, node) in (1..).zip(&self.nodes) {
+            let host = match self.production {
+                Some(_) => format!("route:{PASSWORD}@{}", production::host(number)),
+                None => node.place.ip.to_string(),
+            };
+            write!(routes, "\"nats://{host}:{}\", ", node.cluster)?;
+        }
+        let security = match &self.production {
+            Some(production) => production.secure_routes(&self.kept, n + 1, *cluster)?,
+            None => String::new(),
+        };
+        writeln!(
+            text,
+            "cluster {{ name: C, listen: \"{ip}:{cluster}\", routes: [ {routes}]\n{security}}}"
+        )?;
         Ok(text)
-    }
-
-    /// Whether `build` would start with the configuration of a server.
-    pub(crate) fn accepts_config(&self, n: usize, build: &Path) -> Outcome<bool> {
-        let file = self.nodes[n].folder.join("tried.conf");
-        std::fs::write(&file, self.configuration(n)?)?;
-        let tried = std::process::Command::new(build)
-            .arg("-t")
-            .arg("-c")
-            .arg(file)
-            .output()?;
-        Ok(tried.status.success())
     }
 
     /// Whether a server's log has `text`.
@@ -302,6 +294,13 @@ impl Cluster {
 
     pub(crate) fn urls(&self) -> Vec<String> {
         (0..self.nodes.len()).map(|n| self.url(n)).collect()
+    }
+
+    pub(crate) fn mqtt_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes
+            .iter()
+            .map(|node| (node.place.ip, node.mqtt).into())
+            .collect()
     }
 
     /// A client that knows all servers and connects to any.

@@ -245,7 +245,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "upgrade",
-        about: "from the build that `--from` names to this one, back, and again",
+        about: "from an earlier build to this one, back, and again, with order per key, MQTT and a tier",
         is_selected: false,
         run: |c| Box::pin(upgrade::upgrade(c)),
     },
@@ -441,7 +441,7 @@ async fn registers(cluster: &mut Cluster) -> Outcome<String> {
 }
 
 /// Scales the stream to `replicas`, and waits until all are current.
-pub(crate) async fn want_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
+async fn want_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
     let js = cluster.jetstream().await?;
     eventually(
         &format!("{replicas} replicas are asked for"),

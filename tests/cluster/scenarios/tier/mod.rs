@@ -57,7 +57,12 @@ const REPLAY_FAULTS: [Fault; 2] = [
 ];
 
 /// Waits until the `STREAM.TIER` status of `stream` is as `is_wanted`.
-async fn await_status(js: &Context, stream: &str, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Outcome {
+pub(super) async fn await_status(
+    js: &Context,
+    stream: &str,
+    what: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Outcome {
     let (last, what) = (RefCell::new(Value::Null), format!("{stream} is {what}"));
     let found = eventually(&what, RECOVERY_TIMEOUT, || async {
         let status = api(js, &format!("STREAM.TIER.{stream}"), &json!({})).await;
@@ -163,7 +168,7 @@ async fn write_and_replay(
 }
 
 /// Kills all servers, moves their stores to `aside`, and puts those called `replacement` in their place, if any.
-fn swap_disks(cluster: &mut Cluster, aside: &str, replacement: Option<&str>) -> Outcome {
+pub(super) fn swap_disks(cluster: &mut Cluster, aside: &str, replacement: Option<&str>) -> Outcome {
     for n in 0..cluster.nodes.len() {
         cluster.signal(n, Signal::KILL)?;
     }
@@ -177,7 +182,8 @@ fn swap_disks(cluster: &mut Cluster, aside: &str, replacement: Option<&str>) -> 
     Ok(())
 }
 
-async fn restore(cluster: &Cluster) -> Outcome {
+/// Restores all streams of the tier `cold` with the command line tool.
+pub(super) async fn restore(cluster: &Cluster) -> Outcome {
     let mut command = tokio::process::Command::new(cli_binary()?);
     command.env_clear().kill_on_drop(true);
     command.args([

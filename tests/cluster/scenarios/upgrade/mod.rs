@@ -1,63 +1,101 @@
-//! A rolling upgrade from an earlier build while clients publish.
+//! A rolling upgrade from an earlier build, back, and again, while clients use streams, order per key, MQTT and a tier.
 
-use std::path::PathBuf;
+mod mqtt;
+mod numbered;
+mod ordered;
+mod tier;
 
 use natterjack_tests::Outcome;
 use rustix::process::Signal;
 
-use crate::check::{RECOVERY_TIMEOUT, check, settled};
+use self::mqtt::Sessions;
+use self::ordered::Ordered;
+use self::tier::Tiered;
+use crate::check::{lead, settled};
 use crate::faults::RESUME_TIMEOUT;
-use crate::load::Load;
-use crate::scenarios::want_replicas;
+use crate::load::{Load, STREAM};
+use crate::scenarios::finish;
 use crate::servers::Cluster;
+
+/// The streams that the server which was replaced last must lead, so that each build leads followers of the other.
+const STREAMS: [&str; 7] = [
+    STREAM,
+    ordered::STREAM,
+    tier::STREAM,
+    "$MQTT_sess",
+    "$MQTT_msgs",
+    "$MQTT_qos2in",
+    "$MQTT_out",
+];
 
 /// Starts with the build of `--from`.
 pub(crate) async fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
-    let Some(from) = cluster.given.from.clone() else {
-        return Ok("left out: `--from` names an earlier build".into());
-    };
-    let load = if cluster.accepts_config(0, &from)? {
-        rolling(cluster, from).await?
-    } else {
-        alone(cluster, from).await?
-    };
-    let told = load.end(RECOVERY_TIMEOUT).await?;
-    check(cluster, &told, 3).await
-}
-
-/// Upgrades one server at a time, then downgrades, then upgrades again.
-async fn rolling(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
+    if cluster.is_nats_server().await? {
+        return Ok(format!(
+            "{}: nats-server has no tiers and no order per key",
+            crate::LEFT_OUT
+        ));
+    }
+    let from = cluster
+        .given
+        .from
+        .clone()
+        .ok_or("`--from` must name the earlier build")?;
     for node in &mut cluster.nodes {
         node.build = Some(from.clone());
     }
+    cluster.has_mqtt = true;
+    tier::configure(cluster);
     cluster.start_all().await?;
     let load = Load::begin(cluster, 3).await?;
-    for build in [None, Some(from), None] {
+    let ordered = Ordered::begin(cluster).await?;
+    let sessions = Sessions::begin(cluster).await?;
+    let tiered = Tiered::begin(cluster).await?;
+    let make_progress = async || {
+        load.makes_progress(RESUME_TIMEOUT).await?;
+        ordered.makes_progress().await?;
+        sessions.make_progress().await?;
+        tiered.offloads_and_reads().await
+    };
+    make_progress().await?;
+    for (step, build) in [
+        ("upgraded", None),
+        ("downgraded", Some(from)),
+        ("upgraded again", None),
+    ] {
         for n in 0..cluster.nodes.len() {
             settled(cluster, 3).await?;
             cluster.signal(n, Signal::TERM)?;
             cluster.nodes[n].build.clone_from(&build);
             cluster.start(n)?;
             cluster.await_health(n).await?;
-            load.makes_progress(RESUME_TIMEOUT).await?;
+            take_leadership(cluster, n).await?;
+            let name = &cluster.nodes[n].name;
+            make_progress()
+                .await
+                .map_err(|error| format!("after {name} was {step}: {error}"))?;
+            crate::say(&format!("{name} is {step}"));
         }
     }
-    Ok(load)
+    let summaries = [
+        ordered.end().await?,
+        sessions.end().await?,
+        finish(cluster, load, 3).await?,
+        // Last, because it empties all disks.
+        tiered.end(cluster).await?,
+    ];
+    Ok(summaries.join("; "))
 }
 
-/// For a build without clustering: a standalone server becomes one of three.
-async fn alone(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
-    cluster.nodes[0].is_alone = true;
-    cluster.nodes[0].build = Some(from);
-    cluster.start(0)?;
-    cluster.await_health(0).await?;
-    let load = Load::begin(cluster, 1).await?;
-    cluster.signal(0, Signal::TERM)?;
-    cluster.nodes[0].is_alone = false;
-    cluster.nodes[0].build = None;
-    cluster.start_all().await?;
-    load.makes_progress(RESUME_TIMEOUT).await?;
-    want_replicas(cluster, 3).await?;
-    load.makes_progress(RESUME_TIMEOUT).await?;
-    Ok(load)
+/// Makes server `n` the leader of those [`STREAMS`] that it has a replica of.
+async fn take_leadership(cluster: &Cluster, n: usize) -> Outcome {
+    let (js, name) = (cluster.jetstream().await?, &cluster.nodes[n].name);
+    for stream in STREAMS {
+        let info = crate::probes::call(&js, &format!("STREAM.INFO.{stream}"), &serde_json::json!({})).await?;
+        let mut followers = info["cluster"]["replicas"].as_array().into_iter().flatten();
+        if followers.any(|follower| follower["name"] == *name) {
+            lead(&js, stream, name).await?;
+        }
+    }
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Stores that released versions wrote open whole: every message, configuration and position is there. See `tests/stores`.
 
+mod releases;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use natterjack_tests::{Outcome, Server, api, cluster, eventually, is_original, refusal_of, within};
 use serde_json::{Value, json};
@@ -129,6 +131,27 @@ async fn check_all(server: &Server, expected: &Path) -> Outcome {
     Ok(())
 }
 
+/// Waits until each stream in the file `expected` has all its replicas, and each consumer a leader.
+async fn await_replicas(server: &Server, expected: &Path) -> Outcome {
+    let content: Value = serde_json::from_slice(&std::fs::read(expected)?)?;
+    let client = server.client().await?;
+    for (kind, part) in [("STREAM", "streams"), ("CONSUMER", "consumers")] {
+        for (name, entry) in content[part].as_object().ok_or(part)? {
+            let call = format!("{kind}.INFO.{name}");
+            let replicas = entry["config"]["num_replicas"].as_u64().unwrap_or(1);
+            eventually(&format!("the replicas of {name}"), LED, || async {
+                let info = within("an answer", ANSWERED, api(&client, &call, "")).await;
+                let group = &info.unwrap_or_default()["cluster"];
+                let followers = group["replicas"].as_array().into_iter().flatten();
+                let current = 1 + followers.filter(|peer| peer["current"] == true).count() as u64;
+                Ok((group["leader"].is_string() && current >= replicas).then_some(()))
+            })
+            .await?;
+        }
+    }
+    Ok(())
+}
+
 #[tokio::test]
 #[ignore = "needs tar and xz"]
 async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
@@ -138,17 +161,7 @@ async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
     let folder = stores().join("24313e4");
     let servers = open_cluster(&folder).await?;
     let expected = folder.join("cluster.json");
-    let content: Value = serde_json::from_slice(&std::fs::read(&expected)?)?;
-    let client = servers[0].client().await?;
-    for name in content["streams"].as_object().ok_or("no streams")?.keys() {
-        let call = format!("STREAM.INFO.{name}");
-        eventually(&format!("three replicas of {name}"), LED, || async {
-            let info = within("an answer", ANSWERED, api(&client, &call, "")).await;
-            let others = &info.unwrap_or_default()["cluster"]["replicas"];
-            Ok((others[0]["current"] == true && others[1]["current"] == true).then_some(()))
-        })
-        .await?;
-    }
+    await_replicas(&servers[0], &expected).await?;
     check_all(&servers[0], &expected).await
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `test` needs only Rust. `verify` has the remaining checks and installs the tools for them; CI runs both.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -162,6 +163,10 @@ impl Steps {
     /// Prints the summary, whose last line is the total.
     fn finish(self) -> Outcome {
         let Self { mut total, summary } = self;
+        say("==== the time of each program's tests, of which several run at once");
+        for (time, count, program) in by_program(&total.times) {
+            say(format_args!("{:6.1} s  {program} ({count})", time.as_secs_f64()));
+        }
         say(format_args!("==== the {SLOWEST} slowest tests"));
         total.times.sort_by(|a, b| b.cmp(a));
         for (time, name) in total.times.iter().take(SLOWEST) {
@@ -180,6 +185,24 @@ impl Steps {
         ));
         total
     }
+}
+
+/// The total time and the number of the tests of each program, the longest first. A test's name starts with its program.
+fn by_program(times: &[(Duration, String)]) -> Vec<(Duration, usize, &str)> {
+    let mut programs = BTreeMap::<&str, (Duration, usize)>::new();
+    for (time, name) in times {
+        let (sum, count) = programs
+            .entry(name.split(' ').next().unwrap_or_default())
+            .or_default();
+        (*sum, *count) = (*sum + *time, *count + 1);
+    }
+    let mut programs = Vec::from_iter(
+        programs
+            .into_iter()
+            .map(|(name, (sum, count))| (sum, count, name)),
+    );
+    programs.sort_by(|a, b| b.cmp(a));
+    programs
 }
 
 fn describe(name: &str, outcome: &Outcome, time: Duration) -> String {
@@ -203,6 +226,13 @@ mod tests {
     use anyhow::anyhow;
 
     use super::*;
+
+    #[test]
+    fn times_add_up_by_program() {
+        let s = Duration::from_secs;
+        let times = [(2, "a one"), (3, "b one"), (2, "a two")].map(|(n, name)| (s(n), name.to_owned()));
+        assert_eq!(by_program(&times), [(s(4), 2, "a"), (s(3), 1, "b")]);
+    }
 
     #[test]
     fn steps_continue_after_a_failure() {

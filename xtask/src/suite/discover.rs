@@ -1,5 +1,6 @@
 //! Builds the test programs and lists their tests.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::Selection;
+use super::targets::{self, Target};
 use crate::cargo::WORKSPACE;
 use crate::child;
 use crate::workspace::Workspace;
@@ -15,8 +17,13 @@ use crate::workspace::Workspace;
 /// Packages whose integration tests start servers.
 const START_SERVERS: &[&str] = &["tests", "crates/cli", "crates/client"];
 
-/// The package of the simulation. It takes minutes to build, so its tests count as slow.
-const SIMULATION: (&str, &str) = ("natterjack-sim", "crates/sim");
+/// Packages whose tests all count as slow, so that `test` need not build them: the simulation and the load generator.
+const SLOW_PACKAGES: [(&str, &str); 2] = [
+    ("natterjack-sim", "crates/sim"),
+    ("natterjack-benches", "benches"),
+];
+/// The same for single programs: clusters under faults, crashes at every write, and the searches of the API.
+const SLOW_PROGRAMS: [&str; 4] = ["api-search", "cluster", "crash", "search"];
 
 /// A test executable.
 #[derive(Debug, Clone)]
@@ -68,12 +75,20 @@ pub(super) struct Test {
 }
 
 /// Cargo's arguments for all test programs that `selection` needs.
-pub(super) fn all_programs(selection: Selection) -> Vec<&'static str> {
-    let mut arguments = [&WORKSPACE[..], &["--tests"]].concat();
-    if selection == Selection::Default {
-        arguments.extend(["--exclude", SIMULATION.0]);
+pub(super) fn all_programs(workspace: &Workspace, selection: Selection) -> Result<Vec<String>> {
+    let mut arguments: Vec<String> = WORKSPACE.map(String::from).into();
+    if selection != Selection::Default {
+        arguments.push("--tests".into());
+        return Ok(arguments);
     }
-    arguments
+    arguments.extend(SLOW_PACKAGES.map(|(name, _)| format!("--exclude={name}")));
+    let is_quick = |target: &Target| {
+        SLOW_PACKAGES.iter().all(|(name, _)| *name != target.package)
+            && !SLOW_PROGRAMS.contains(&&*target.name)
+    };
+    let quick = targets::all(workspace)?.into_iter().filter(is_quick);
+    arguments.extend(quick.map(|target| target.option()).collect::<BTreeSet<_>>());
+    Ok(arguments)
 }
 
 /// Builds the test programs that cargo's `arguments` select, and returns their tests, sorted by label.
@@ -109,7 +124,11 @@ fn tests_of(workspace: &Workspace, artifact: &Value) -> Result<Vec<Test>> {
         && START_SERVERS
             .iter()
             .any(|path| workspace.root.join(path) == package);
-    let slow = (workspace.root.join(SIMULATION.1) == package).then(|| "slow".to_owned());
+    let is_slow = SLOW_PROGRAMS.contains(&text("/target/name")?)
+        || SLOW_PACKAGES
+            .iter()
+            .any(|(_, path)| workspace.root.join(path) == package);
+    let slow = is_slow.then(|| "slow".to_owned());
     let program = Program {
         path: text("/executable")?.into(),
         package,

@@ -6,7 +6,7 @@
 //! | attribute | run by |
 //! | --- | --- |
 //! | none | `cargo xtask test` |
-//! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify`, which also runs all tests of the simulation |
+//! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify`, which also runs the programs that are slow as a whole |
 //! | `#[ignore = "slowest"]` | `cargo xtask verify --full` |
 //! | any other `#[ignore]` | nothing; see the test for its command |
 
@@ -61,7 +61,7 @@ const SHARED_FEATURES: [&str; 2] = ["--package=xtask", "--no-default-features"];
 /// Options of `cargo xtask unit`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Run the tests of `verify` instead of those of `test`
+    /// Run the tests of `verify`, with the tools that they need, instead of those that need only Rust
     #[arg(long)]
     verify: bool,
     /// Only tests whose `program module::name` contains one of these. Start with a program's name to build only that one
@@ -70,12 +70,12 @@ pub(crate) struct Arguments {
 
 /// Builds the tests and runs those that `arguments` select.
 pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
-    let selections: &[Selection] = if arguments.verify {
-        &[Selection::Verify, Selection::NatsCli]
-    } else {
-        &[Selection::Default]
-    };
     let filters = &arguments.filters;
+    let selections: &[Selection] = match (arguments.verify, filters.is_empty()) {
+        (true, _) => &[Selection::Verify, Selection::NatsCli],
+        (false, true) => &[Selection::Default],
+        (false, false) => &[Selection::Named],
+    };
     let suite = if filters.is_empty() {
         Suite::build(workspace, selections[0])?
     } else {
@@ -100,6 +100,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
 pub(crate) enum Selection {
     /// Tests that need only Rust.
     Default,
+    /// The same with the slow ones, for a contributor who has named them.
+    Named,
     /// Slow tests, and tests that need nats-server or something else from the machine.
     Verify,
     /// Tests that need the official `nats` command, which takes minutes to build.
@@ -109,6 +111,7 @@ pub(crate) enum Selection {
 impl Selection {
     fn includes(self, label: &str, ignored: Option<&str>) -> bool {
         match ignored {
+            None | Some("slow") if self == Self::Named => true,
             None => self == Self::Default || (self == Self::Verify && repeats_with_nats_server(label)),
             Some("needs the nats CLI") => self == Self::NatsCli,
             Some(reason) => {
@@ -133,7 +136,7 @@ pub(crate) struct Suite {
 impl Suite {
     /// Builds the server and the test programs that `selection` needs, and lists their tests.
     pub(crate) fn build(workspace: &Workspace, selection: Selection) -> Result<Self> {
-        let tests = discover::tests(workspace, &discover::all_programs(selection))?;
+        let tests = discover::tests(workspace, &discover::all_programs(workspace, selection)?)?;
         let server = std::path::absolute(cargo::server(workspace)?)?;
         let workspace = workspace.clone();
         Ok(Self {
@@ -146,15 +149,16 @@ impl Suite {
     /// Builds only the programs that may have tests whose labels contain one of `filters`, and lists those tests.
     fn build_matching(workspace: &Workspace, filters: &[String]) -> Result<Self> {
         let (mut tests, mut server) = (Vec::new(), workspace.server());
-        for mut target in targets::matching(workspace, filters)? {
-            if target.needs_programs {
+        for target in targets::matching(workspace, filters)? {
+            if target.needs_programs() {
                 server = cargo::server(workspace)?;
             }
-            if target.arguments[0] == "--package=xtask" || target.arguments[1] == "--test=operations" {
+            if target.package == "xtask" || target.name == "operations" {
                 cargo::build(workspace, "natterjack")?;
             }
-            target.arguments.extend(SHARED_FEATURES.map(String::from));
-            tests.extend(discover::tests(workspace, &target.arguments)?);
+            let mut arguments = vec![format!("--package={}", target.package), target.option()];
+            arguments.extend(SHARED_FEATURES.map(String::from));
+            tests.extend(discover::tests(workspace, &arguments)?);
         }
         tests.retain(|test| filters.iter().any(|filter| test.label.contains(filter)));
         Ok(Self {
@@ -206,7 +210,7 @@ impl Suite {
             return Ok(Outcome::default());
         }
         let tool = match selection {
-            Selection::Default => Ok(Vec::new()),
+            Selection::Default | Selection::Named => Ok(Vec::new()),
             Selection::Verify => venv::nats_servers(&self.workspace)?,
             Selection::NatsCli => clients::nats_cli(&self.workspace)?.map(|path| vec![("NATS_CLI", path)]),
         };
@@ -312,20 +316,20 @@ fn execute(test: &Test, env: &[(&str, PathBuf)]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::Selection::{self, Default, NatsCli, Verify};
+    use super::Selection::{self, Default, Named, NatsCli, Verify};
 
     fn selections(label: &str, ignored: Option<&str>) -> Vec<Selection> {
-        let all = [Default, Verify, NatsCli].into_iter();
+        let all = [Default, Named, Verify, NatsCli].into_iter();
         all.filter(|selection| selection.includes(label, ignored))
             .collect()
     }
 
     #[test]
     fn the_reason_for_ignoring_selects_the_command() {
-        assert_eq!(selections("streams a", None), [Default]);
-        assert_eq!(selections("leafnodes a", None), [Default, Verify]);
+        assert_eq!(selections("streams a", None), [Default, Named]);
+        assert_eq!(selections("leafnodes a", None), [Default, Named, Verify]);
         assert_eq!(selections("streams a", Some("needs nats-server")), [Verify]);
-        assert_eq!(selections("streams a", Some("slow")), [Verify]);
+        assert_eq!(selections("streams a", Some("slow")), [Named, Verify]);
         assert_eq!(selections("cli a", Some("needs the nats CLI")), [NatsCli]);
         assert_eq!(selections("store a", Some("manual: needs root")), []);
     }

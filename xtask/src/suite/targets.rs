@@ -1,6 +1,6 @@
-//! Finds the test programs that may have tests with a given name, without building any.
+//! Finds the test programs, and those that may have tests with a given name, without building any.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -11,14 +11,31 @@ use crate::workspace::Workspace;
 /// A test program.
 #[derive(Debug)]
 pub(super) struct Target {
-    /// Cargo's arguments that select it.
-    pub(super) arguments: Vec<String>,
-    /// Whether it may start the server or the CLI.
-    pub(super) needs_programs: bool,
+    pub(super) package: String,
+    pub(super) name: String,
+    /// `lib`, `bin` or `test`.
+    kind: String,
+    /// The folder with its sources.
+    folder: PathBuf,
 }
 
-/// The programs whose labels may contain one of `filters`.
-pub(super) fn matching(workspace: &Workspace, filters: &[String]) -> Result<Vec<Target>> {
+impl Target {
+    /// Cargo's option that selects it within its package.
+    pub(super) fn option(&self) -> String {
+        match &*self.kind {
+            "lib" => "--lib".to_owned(),
+            kind => format!("--{kind}={}", self.name),
+        }
+    }
+
+    /// Whether it may start the server or the CLI.
+    pub(super) fn needs_programs(&self) -> bool {
+        self.kind == "test" || self.package == "xtask"
+    }
+}
+
+/// The test programs of the workspace.
+pub(super) fn all(workspace: &Workspace) -> Result<Vec<Target>> {
     let arguments = ["metadata", "--format-version=1", "--no-deps"];
     let metadata = child::output(&mut child::command(workspace, "cargo", &arguments))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
@@ -32,31 +49,30 @@ pub(super) fn matching(workspace: &Workspace, filters: &[String]) -> Result<Vec<
         all.extend(
             targets
                 .filter(|target| target["test"] == true)
-                .map(|target| (text(&package["name"]), target)),
+                .map(|target| Target {
+                    package: text(&package["name"]),
+                    name: text(&target["name"]),
+                    kind: text(&target["kind"][0]),
+                    folder: Path::new(&text(&target["src_path"])).with_file_name(""),
+                }),
         );
     }
-    let names: Vec<String> = all.iter().map(|(_, target)| text(&target["name"])).collect();
+    Ok(all)
+}
+
+/// The programs whose labels may contain one of `filters`.
+pub(super) fn matching(workspace: &Workspace, filters: &[String]) -> Result<Vec<Target>> {
+    let all = all(workspace)?;
+    let names: Vec<String> = all.iter().map(|target| target.name.clone()).collect();
     let mut found = Vec::new();
-    for ((package, target), name) in all.iter().zip(&names) {
+    for target in all {
         let mut sources = String::new();
-        read_sources(
-            &Path::new(&text(&target["src_path"])).with_file_name(""),
-            &mut sources,
-        )?;
+        read_sources(&target.folder, &mut sources)?;
         if filters
             .iter()
-            .any(|filter| may_match(filter, name, &names, &sources))
+            .any(|filter| may_match(filter, &target.name, &names, &sources))
         {
-            let kind = text(&target["kind"][0]);
-            let option = if kind == "lib" {
-                "--lib".to_owned()
-            } else {
-                format!("--{kind}={name}")
-            };
-            found.push(Target {
-                arguments: vec![format!("--package={package}"), option],
-                needs_programs: kind == "test" || package == "xtask",
-            });
+            found.push(target);
         }
     }
     Ok(found)

@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 pub use node::{Disposal, LocalReplica, Node, Notice, Service, Settings, Task};
-pub use peer::{LEVEL_MIN, LEVEL_MIN as LEVEL_WORKERS, LEVEL_UNITS, Peer};
+pub use peer::{LEVEL_MIN, LEVEL_UNITS, Peer};
 
 /// The background tasks of a server, with names for the log. They end when `node` is dropped.
 pub fn tasks<N: Node>(node: &Arc<N>, events: meta::Events) -> [(&'static str, BoxFuture<'static, ()>); 6] {

@@ -17,7 +17,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_jetstream::archive::Packer;
-use natterjack_jetstream::{Effects as _, try_pack_messages};
+use natterjack_jetstream::{Effects as _, pack_messages};
 use natterjack_store::{Cold, Seq, Snapshot};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
@@ -85,7 +85,7 @@ impl Packing {
     async fn pack(self, from: Seq) -> Result<(Self, Result<Option<Seq>, Cold>), JoinError> {
         let packed = tokio::task::spawn_blocking(move || {
             let Self { mut packer, snapshot } = self;
-            let next = try_pack_messages(&snapshot, &mut packer, from);
+            let next = pack_messages(&snapshot, &mut packer, from);
             (Self { packer, snapshot }, next)
         });
         packed.await

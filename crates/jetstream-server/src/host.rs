@@ -108,21 +108,6 @@ impl Host {
         self.broker.config.load().serves_clients
     }
 
-    /// Whether every member of the cluster is known to have protocol `level`.
-    pub(crate) fn all_have_level(&self, level: u32) -> bool {
-        let Some(peers) = self.peers().map(|peers| peers.all()) else {
-            return true;
-        };
-        let Some(members) = self
-            .jetstream()
-            .and_then(|jetstream| Some(jetstream.meta_group()?.status().members.all()))
-        else {
-            return false;
-        };
-        let is_upgraded = |id| peers.iter().any(|peer| peer.id == id && peer.level >= level);
-        members.into_iter().all(is_upgraded) && self.server_before(level).is_none()
-    }
-
     /// The name of a member of the cluster that runs a version below protocol `level`.
     pub(crate) fn server_before(&self, level: u32) -> Option<String> {
         let mut earlier = self.peers()?.all();

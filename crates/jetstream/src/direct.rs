@@ -107,7 +107,7 @@ fn start(store: &dyn MsgStore, request: &MsgGet) -> Seq {
 ///
 /// # Errors
 /// The message exists, and is being fetched.
-pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Message>, Cold> {
+pub fn find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Message>, Cold> {
     if !request.last_by_subj.is_empty() {
         let last = last_seq_of(store, &request.last_by_subj);
         return last.map_or(Ok(None), |seq| Ok(store.try_load(seq)?.ok()));
@@ -119,7 +119,7 @@ pub fn try_find(store: &mut dyn MsgStore, request: &MsgGet) -> Result<Option<Mes
     filter_of(&request.next_by_subj).map_or(Ok(None), |filter| store.try_next(&filter, from))
 }
 
-/// Whether a request for which [`try_find`] returns nothing names a damaged message. A client must not mistake that for a
+/// Whether a request for which [`find`] returns nothing names a damaged message. A client must not mistake that for a
 /// missing one.
 pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
     let seq = match request.last_by_subj.as_bytes() {
@@ -179,7 +179,7 @@ impl Lookup {
         if request.batch != 0 {
             return self.batch(store, request);
         }
-        match try_find(store, request) {
+        match find(store, request) {
             Ok(Some(message)) => Ok(Step::Done(Answer::One(message))),
             Ok(None) if is_damaged(store, request) => Err(DAMAGED),
             Ok(None) => Err(NOT_FOUND),

@@ -12,7 +12,6 @@ pub mod batching;
 pub mod clock;
 pub mod codec;
 pub mod command;
-mod compat;
 pub mod consumer;
 pub mod direct;
 pub mod effect;
@@ -38,6 +37,6 @@ pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
     Admitted, ConsumerView, FillWait, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer,
-    Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, try_pack_messages,
+    Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};

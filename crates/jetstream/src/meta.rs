@@ -160,27 +160,6 @@ impl Change {
     }
 }
 
-/// A [`Change`], as `fsck` names it.
-#[derive(Debug)]
-pub enum LocalEntry {
-    /// Any change.
-    Change(Change),
-}
-
-impl LocalEntry {
-    /// See [`Change::decode`].
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        Change::decode(bytes).map(Self::Change)
-    }
-}
-
-impl Meta {
-    /// See [`Self::apply`].
-    pub fn apply_entry(&mut self, LocalEntry::Change(change): LocalEntry) {
-        self.apply(change);
-    }
-}
-
 /// The local catalog: a server's streams, templates and replicas.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Meta {

@@ -29,7 +29,6 @@
 pub mod connect;
 pub mod encode;
 pub mod errors;
-#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod headers;
 pub mod info;

@@ -26,16 +26,6 @@ pub use command_line::main;
 pub use embedded::{Builder, EmbeddedServer};
 pub use error::StartError;
 
-/// Fuzz target for S2 compression.
-///
-/// # Panics
-/// If `input` reveals a bug.
-// A wrapper, because cargo-semver-checks reports a re-export from another crate as missing.
-#[cfg(any(fuzzing, feature = "fuzz"))]
-pub fn fuzz_s2(input: &[u8]) {
-    natterjack_net::socket::io::s2::fuzz_s2(input);
-}
-
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -26,7 +26,6 @@
 
 pub mod effort;
 pub mod filters;
-#[cfg_attr(not(feature = "fuzz"), doc(hidden))]
 pub mod fuzz;
 pub mod index;
 pub mod matches;

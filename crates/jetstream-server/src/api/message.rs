@@ -51,7 +51,7 @@ impl StreamApiRequest {
         let (rights, stream) = (&self.request.rights, &cx.stream.name);
         rights.check(|caller| caller.check_get(stream, &params))?;
         cx.group.check_last_get(&params)?;
-        let found = match direct::try_find(cx.group.store(), &params) {
+        let found = match direct::find(cx.group.store(), &params) {
             Ok(Some(found)) if rights.may_read(stream, found.subject()) => found,
             Err(_cold) => return Ok(None),
             Ok(None) if direct::is_damaged(cx.group.store(), &params) => {

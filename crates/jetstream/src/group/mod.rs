@@ -39,7 +39,7 @@ mod views;
 
 pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
-pub use backup::{FillWait, try_pack_messages};
+pub use backup::{FillWait, pack_messages};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use tier::TierSignal;
 pub use views::ConsumerView;

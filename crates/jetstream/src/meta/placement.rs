@@ -9,9 +9,6 @@ use natterjack_jsapi::{ApiError, errors};
 
 use super::registry::Load;
 
-#[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::Wanted;
-
 /// Tag that excludes a server from placement.
 const EXCLUDED: &str = "!jetstream";
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP, Meta};
+use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, META_GROUP, Meta};
 use natterjack_jetstream_server::storage::names::{StoredNames, StreamName};
 use natterjack_jetstream_server::storage::{StoreLock, misplaced};
 use natterjack_jsapi::GoTime;
@@ -206,11 +206,11 @@ impl CatalogScan {
             }
             Content::State(state) if item.group == CLUSTER_GROUP => self.meta_checkpoint = state.to_vec(),
             Content::Command(bytes) if item.group == META_GROUP => {
-                if let Some(entry) = LocalEntry::decode(bytes) {
-                    if let LocalEntry::Change(Change::Delete(group)) = &entry {
+                if let Some(entry) = Change::decode(bytes) {
+                    if let Change::Delete(group) = &entry {
                         self.deleted.insert(*group);
                     }
-                    self.catalog.apply_entry(entry);
+                    self.catalog.apply(entry);
                 }
             }
             Content::Message(record) => {

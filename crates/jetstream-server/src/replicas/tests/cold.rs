@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use natterjack_jetstream::archive::Packer;
-use natterjack_jetstream::try_pack_messages;
+use natterjack_jetstream::pack_messages;
 use natterjack_store::{Cold, ColdSource, Message, Seq};
 
 use super::*;
@@ -214,11 +214,11 @@ async fn a_backup_continues_at_the_message_that_it_waited_for() {
     let (mut resumed, mut at_once) = (Packer::default(), Packer::default());
     rig.fetch(3);
     assert_eq!(
-        try_pack_messages(&snapshot, &mut resumed, Seq(1)),
+        pack_messages(&snapshot, &mut resumed, Seq(1)),
         Err(Cold { seq: Seq(4) })
     );
     rig.fetch(MESSAGES);
-    assert_eq!(try_pack_messages(&snapshot, &mut resumed, Seq(4)), Ok(None));
-    assert_eq!(try_pack_messages(&snapshot, &mut at_once, Seq(1)), Ok(None));
+    assert_eq!(pack_messages(&snapshot, &mut resumed, Seq(4)), Ok(None));
+    assert_eq!(pack_messages(&snapshot, &mut at_once, Seq(1)), Ok(None));
     assert_eq!(resumed.finish(), at_once.finish());
 }

@@ -39,11 +39,7 @@ fn invalid_archive() -> ApiError {
 ///
 /// # Errors
 /// The message at which to continue is being fetched. The earlier ones are packed.
-pub fn try_pack_messages(
-    snapshot: &Snapshot,
-    packer: &mut Packer,
-    mut from: Seq,
-) -> Result<Option<Seq>, Cold> {
+pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) -> Result<Option<Seq>, Cold> {
     let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0_usize);
     let mut is_full = false;
     snapshot.try_scan(from, &mut |seq, found| {

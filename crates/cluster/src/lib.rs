@@ -13,6 +13,7 @@ pub mod meta;
 mod node;
 mod peer;
 pub mod reconcile;
+pub mod registry;
 pub mod rpc;
 pub mod runtime;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use natterjack_jetstream::meta::{Assigned, Assignment};
+use natterjack_jetstream::meta::Assignment;
 use natterjack_jetstream::{Now, StreamGroup};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
@@ -18,6 +18,7 @@ use crate::Peer;
 use crate::driver::ReplicaDriver;
 use crate::meta::MetaState;
 use crate::reconcile::Opening;
+use crate::registry::Assigned;
 use crate::runtime::AsyncRuntime;
 
 /// The handler that a call to another server goes to.

@@ -1,7 +1,4 @@
-//! Stream metadata: the local catalog of one server ([`Meta`]), and the meta state of a cluster ([`Registry`]).
-
-pub mod placement;
-mod registry;
+//! The catalog of one server's store ([`Meta`]): its standalone streams, templates and replicas.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,8 +10,6 @@ use natterjack_jsapi::{GoTime, json};
 use natterjack_store::GroupId;
 
 use crate::codec::{put, put_bytes, take, take_bytes, take_text};
-
-pub use registry::{Applied, Assigned, CLUSTER_GROUP, Entry, Load, Origin, Registry};
 
 /// Version of the format.
 const VERSION: u8 = 1;
@@ -83,12 +78,14 @@ fn take_assignment(bytes: &mut &[u8]) -> Option<Assignment> {
     })
 }
 
-fn put_template(out: &mut Vec<u8>, of: &TemplateOf) {
+/// Appends a template, as the catalog and the meta state of a cluster store it.
+pub fn put_template(out: &mut Vec<u8>, of: &TemplateOf) {
     put_bytes(out, of.account.as_bytes());
     put_bytes(out, &json::to_vec(&of.template));
 }
 
-fn take_template(bytes: &mut &[u8]) -> Option<TemplateOf> {
+/// Reads what [`put_template`] has written.
+pub fn take_template(bytes: &mut &[u8]) -> Option<TemplateOf> {
     Some(TemplateOf {
         account: take_text(bytes)?,
         template: json::from_slice(take_bytes(bytes)?).ok()?,

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_cluster::Node as _;
+use natterjack_cluster::registry::Assigned;
 use natterjack_jetstream::Now;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::{ServerId, server_id};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};

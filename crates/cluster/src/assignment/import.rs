@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::{Assigned, Assignment, Entry, Registry};
+use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, errors, json};
 use natterjack_raft::member::ServerId;
 use natterjack_store::seeded;
 use natterjack_subject::collides;
 
+use crate::registry::{Assigned, Entry, Registry};
 use crate::rpc::{self, ask_all, ask_meta_leader};
 use crate::runtime::sleep;
 use crate::{LocalReplica as _, Node};

@@ -7,13 +7,14 @@ pub mod import;
 pub mod moves;
 pub mod placement;
 pub(crate) mod repair;
+mod selection;
 
 use std::collections::BTreeSet;
 
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ServerId;
 
 use crate::Node;
+use crate::registry::Assigned;
 
 /// The servers that may lead a stream. During a move that includes the previous servers.
 pub fn servers_of(node: &impl Node, assigned: &Assigned) -> BTreeSet<ServerId> {

@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
@@ -27,6 +26,7 @@ use natterjack_store::seeded;
 use super::placement::{check_growth, choose, choose_for_move, choose_near, reserving};
 use super::{by_preference, servers_of};
 use crate::Node;
+use crate::registry::{Assigned, Entry};
 use crate::rpc::{self, ask, ask_all, ask_leader, await_leader};
 
 /// How long to wait for a stream's leader to report its voters. A move may begin with an election.

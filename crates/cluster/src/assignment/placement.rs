@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use natterjack_jetstream::meta::placement::{Candidate, Reasons, Requirements, place};
-use natterjack_jetstream::meta::{Assigned, Registry};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
 
+use super::selection::{Candidate, Reasons, Requirements, place};
 use crate::Node;
+use crate::registry::{Assigned, Registry};
 use crate::rpc::{Capacity, ask_all};
 
 /// Returns `config` without the cluster in its placement. That constraint applies only when a stream is created or its

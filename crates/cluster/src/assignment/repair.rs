@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::errors;
 use natterjack_raft::member::ServerId;
 use natterjack_store::seeded;
@@ -21,6 +20,7 @@ use tokio::sync::RwLockWriteGuard;
 
 use super::placement::{choose, choose_near, reserving};
 use super::{by_preference, moves};
+use crate::registry::{Assigned, Entry};
 use crate::rpc::{self, ask_all};
 use crate::runtime::{AsyncRuntime as _, sleep};
 use crate::{Node, Notice};

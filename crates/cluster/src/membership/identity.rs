@@ -8,10 +8,12 @@
 
 use std::io;
 
-use natterjack_jetstream::meta::{Entry, Registry, TemplateOf};
+use natterjack_jetstream::meta::TemplateOf;
 use natterjack_jsapi::request::Template;
 use natterjack_raft::member::{Body, LogStorage};
 use natterjack_store::{EntryBody, LogIndex, seeded};
+
+use crate::registry::{Entry, Registry};
 
 /// Placeholder for a server that has neither a cluster id nor streams, or whose version has no cluster ids.
 pub const UNKNOWN: u64 = 0;
@@ -82,7 +84,7 @@ pub fn conflict(one: u64, other: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use natterjack_jetstream::meta::Assigned;
+    use crate::registry::Assigned;
     use natterjack_jsapi::GoTime;
     use natterjack_jsapi::stream::StreamConfig;
 

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::{Members, ServerId};
 use natterjack_store::seeded;
 
 use crate::assignment::moves;
 use crate::node::Node;
+use crate::registry::Assigned;
 use crate::rpc::{self, ask, ask_leader};
 use crate::runtime::sleep;
 

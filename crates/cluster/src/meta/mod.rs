@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use natterjack_jetstream::meta::{Applied, Assigned, Entry, Registry};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 use natterjack_raft::Member;
 use natterjack_raft::member::{
@@ -24,6 +23,7 @@ use tokio::sync::{Notify, RwLock, mpsc, oneshot};
 
 use crate::driver::{MemberEvent, Network, RaftDriver};
 use crate::membership::{self, identity};
+use crate::registry::{Applied, Assigned, Entry, Registry};
 use crate::runtime::{AsyncRuntime, ServerRuntime, random, timeout};
 use crate::{Node, Notice, reconcile};
 

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::GoTime;
 use natterjack_raft::member::{AppliedState, NeedsSnapshot};
 use natterjack_raft::snapshot::{Head, Pinned};
@@ -11,6 +10,7 @@ use natterjack_store::{Seq, seeded};
 
 use super::{META, MetaState, State};
 use crate::reconcile::snapshots::Download;
+use crate::registry::Registry;
 use crate::runtime::{AsyncRuntime, save_checkpoint};
 use crate::{Node, Notice};
 

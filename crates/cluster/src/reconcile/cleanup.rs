@@ -2,11 +2,11 @@
 
 use std::sync::Weak;
 
-use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::GoTime;
 use natterjack_store::seeded;
 
 use super::RETRY_DELAY;
+use crate::registry::Registry;
 use crate::runtime::sleep;
 use crate::{Disposal, Node, rpc};
 

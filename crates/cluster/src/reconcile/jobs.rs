@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ChangeError;
 use natterjack_store::seeded;
 
@@ -10,6 +9,7 @@ use super::plan::{Job, Step, next_step};
 use super::recovery::LocalCopy;
 use super::repair::repair;
 use super::{POLL_INTERVAL, cleanup, opening, recovery, snapshots};
+use crate::registry::Assigned;
 use crate::rpc::{self, ask, ask_all, confirm};
 use crate::runtime::{sleep, timeout};
 use crate::{Disposal, LocalReplica as _, Node, Notice, Task};

@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use natterjack_jetstream::consumer::Names;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{Now, StreamGroup};
 use natterjack_raft::member::{
     AppliedState, Body, Extent, JournalLog, LogStorage as _, Members, Position, ServerId,
@@ -19,6 +18,7 @@ use natterjack_store::{GroupId, LogIndex, MemberLog, MsgStore, Store, StreamOpti
 
 use crate::Node;
 use crate::assignment::{has_moved, servers_of};
+use crate::registry::Assigned;
 use crate::rpc::{self, ask_all, confirm};
 use crate::runtime::sleep;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use natterjack_jetstream::meta::{Assigned, Registry};
 use natterjack_jetstream::stream::config::same;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_raft::member::{Members, ServerId};
 
 use crate::Task;
+use crate::registry::{Assigned, Registry};
 
 /// The most urgent condition of an open replica.
 #[derive(Debug, Clone)]
@@ -137,7 +137,7 @@ pub(super) fn next_step(me: ServerId, members: &Members, assigned: &BTreeSet<Ser
 
 #[cfg(test)]
 mod tests {
-    use natterjack_jetstream::meta::Entry;
+    use crate::registry::Entry;
     use natterjack_jsapi::GoTime;
 
     use super::*;

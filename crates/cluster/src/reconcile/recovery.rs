@@ -16,13 +16,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::{Members, Position, ServerId};
 use natterjack_store::{LogIndex, seeded};
 use serde::{Deserialize, Serialize};
 
 use crate::assignment::{has_moved, servers_of};
 use crate::membership::quorum::LOST_AFTER;
+use crate::registry::Assigned;
 use crate::rpc::{self, ask_all, ask_meta_leader, confirm};
 use crate::runtime::timeout;
 use crate::{LocalReplica as _, Node, Notice};

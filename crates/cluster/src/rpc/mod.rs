@@ -11,13 +11,13 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ServerId;
 pub use requests::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::registry::Assigned;
 use crate::runtime::{cancel_on, sleep, timeout};
 use crate::{Node, Service, assignment, membership};
 

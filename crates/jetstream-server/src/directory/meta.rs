@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use natterjack_cluster::assignment::{moves, placement};
-use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_cluster::registry::{Assigned, Entry};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, GoTime, errors};
 use natterjack_raft::member::ServerId;

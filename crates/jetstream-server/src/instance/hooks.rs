@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use natterjack_broker::account::Account;
 use natterjack_broker::hooks::{JetStreamHooks, LedStream, ReplicatedStream};
-use natterjack_jetstream::meta::{Assigned, Registry};
+use natterjack_cluster::registry::{Assigned, Registry};
 use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_subject::is_subset;
 

@@ -14,8 +14,9 @@ use std::sync::{Arc, OnceLock};
 
 use natterjack_broker::account::Account;
 use natterjack_broker::router::sub::Sub;
+use natterjack_cluster::registry::Assigned;
 use natterjack_jetstream::BatchLimits;
-use natterjack_jetstream::meta::{Assigned, Assignment, Change};
+use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_jetstream::usage::Usage;
 use natterjack_store::{GroupId, Health, Store};
 use parking_lot::Mutex;

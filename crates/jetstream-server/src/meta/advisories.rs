@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use natterjack_cluster::registry::Assigned;
 use natterjack_jetstream::Effects as _;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::cluster::PeerInfo;
 use natterjack_jsapi::json::write::ObjectWriter;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_cluster::assignment::moves;
+use natterjack_cluster::registry::{Assigned, Entry};
 use natterjack_cluster::rpc::await_leader;
-use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jetstream::stream::config::same;
 use natterjack_jsapi::request::Move;
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::Assigned;
+use natterjack_cluster::registry::Assigned;
 use natterjack_jetstream::stream::config::same;
 use natterjack_jetstream::{ConsumerView, consumer};
 use natterjack_jsapi::cluster::{

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use natterjack_cluster::registry::Registry;
 use natterjack_cluster::rpc::{EFFECT_TIMEOUT, ask_meta_leader};
 use natterjack_jetstream::Outcome;
-use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json;
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use natterjack_cluster::meta::{self, META, MetaState};
-use natterjack_jetstream::meta::CLUSTER_GROUP;
+use natterjack_cluster::registry::CLUSTER_GROUP;
 use natterjack_jsapi::{ApiError, errors, request};
 use natterjack_peers::Peers;
 use natterjack_raft::member::{JournalLog, ServerId, server_key};

@@ -47,11 +47,11 @@ requests! {
     /// Asks the leader of a consumer's own raft group to transfer the leadership.
     pub(crate) YieldConsumer = "Yield" { group: u64, consumer: u32, to: ServerId } -> ();
     /// Asks the meta leader to add a consumer's tombstone. The reply is `false` if it existed already.
-    pub(crate) AddTombstone = "Doom" { group: u64, consumer: String } -> Option<bool>;
+    pub(crate) AddTombstone = "AddTombstone" { group: u64, consumer: String } -> Option<bool>;
     /// Returns the meta leader's tombstones for a stream: consumer names with their log indexes.
     pub(crate) Tombstones = "Doomed" { group: u64 } -> Option<BTreeMap<String, u64>>;
     /// Asks the meta leader to drop a stream's tombstones up to log index `upto`.
-    pub(crate) DropTombstones = "Bury" { group: u64, upto: u64 } -> Option<bool>;
+    pub(crate) DropTombstones = "DropTombstones" { group: u64, upto: u64 } -> Option<bool>;
     /// Asks the meta leader to record durable consumers. The reply is the entry's index.
     pub(crate) RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
     /// Returns the consumer names that have changed since the cursor, for the streams that the receiver leads.
@@ -121,9 +121,9 @@ mod tests {
         );
         round_trip::<ConsumerInfos>(r#"{"Consumers":{"group":1,"names":["c"],"applied":2}}"#);
         round_trip::<YieldConsumer>(r#"{"Yield":{"group":1,"consumer":2,"to":3}}"#);
-        round_trip::<AddTombstone>(r#"{"Doom":{"group":1,"consumer":"c"}}"#);
+        round_trip::<AddTombstone>(r#"{"AddTombstone":{"group":1,"consumer":"c"}}"#);
         round_trip::<Tombstones>(r#"{"Doomed":{"group":1}}"#);
-        round_trip::<DropTombstones>(r#"{"Bury":{"group":1,"upto":2}}"#);
+        round_trip::<DropTombstones>(r#"{"DropTombstones":{"group":1,"upto":2}}"#);
         round_trip::<ChangedNames>(r#"{"ConsumerNames":{"since":{"run":1,"number":2}}}"#);
         round_trip::<AccountsUsage>(r#"{"UsesOfAll":{"accounts":["A"]}}"#);
         round_trip::<RecordDurables>(r#"{"Durables":{"group":1,"changes":[["c","{}"],["d",null]]}}"#);

@@ -10,8 +10,8 @@ use natterjack_broker::operator;
 use natterjack_cluster::dispatch;
 use natterjack_cluster::reconcile::recovery::LocalCopy;
 use natterjack_cluster::reconcile::snapshots;
+use natterjack_cluster::registry::Entry;
 use natterjack_cluster::rpc::{self, EFFECT_TIMEOUT, Envelope, Inspect};
-use natterjack_jetstream::meta::Entry;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, json};
 use natterjack_peers::Topic;
@@ -140,9 +140,9 @@ impl RequestRouter<'_> {
             ConsumerInfos(r) => self.node.remote_consumers().local_consumer_infos(r.group, r.names, r.applied).await,
             Handover(r) => self.node.handovers().on_handover(from, r.group, r.request).await,
             YieldConsumer(r) => self.node.remote_consumers().yield_consumer(r.group, r.consumer, r.to),
-            AddTombstone(r) => self.node.tombstones().commit_entry(&Entry::Doom { group: r.group, consumer: r.consumer }).await,
+            AddTombstone(r) => self.node.tombstones().commit_entry(&Entry::AddTombstone { group: r.group, consumer: r.consumer }).await,
             Tombstones(r) => self.node.tombstones().list(r.group),
-            DropTombstones(r) => self.node.tombstones().commit_entry(&Entry::Bury { group: r.group, upto: r.upto }).await,
+            DropTombstones(r) => self.node.tombstones().commit_entry(&Entry::DropTombstones { group: r.group, upto: r.upto }).await,
             RecordDurables(r) => self.node.meta.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
             ChangedNames(r) => self.node.consumer_names.led_updates_since(self.node, r.since),
             ReplicaContent(r) => self.replica_digest(r.group).await,

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use natterjack_cluster::registry::{Applied, Entry};
 use natterjack_cluster::rpc::ask_meta_leader;
 use natterjack_jetstream::Outcome;
-use natterjack_jetstream::meta::{Applied, Entry};
 use natterjack_jsapi::{ApiError, errors};
 
 use super::requests;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use natterjack_cluster::registry::Assigned;
 use natterjack_jetstream::allowance::Used;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::usage::Charge;
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::versioning::API_LEVEL;

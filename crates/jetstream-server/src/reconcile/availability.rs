@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use natterjack_cluster::meta::META;
-use natterjack_jetstream::meta::Assigned;
+use natterjack_cluster::registry::Assigned;
 use natterjack_raft::member::{Members, ServerId, Status, server_key};
 use natterjack_store::LogIndex;
 

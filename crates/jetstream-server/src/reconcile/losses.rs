@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use natterjack_cluster::registry::Assigned;
 use natterjack_findings::{Finding, Subject, rules};
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::GoTime;
 use parking_lot::Mutex;
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
+use natterjack_cluster::registry::Assigned;
 use natterjack_cluster::rpc::{self, Rpc};
 use natterjack_cluster::{assignment, meta};
-use natterjack_jetstream::meta::Assigned;
 use natterjack_net::clock;
 use natterjack_peers::Peers;
 use natterjack_raft::member::ServerId;

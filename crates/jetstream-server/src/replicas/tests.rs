@@ -15,8 +15,8 @@ use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_cluster::Disposal;
 use natterjack_cluster::driver::{Network, Registration};
+use natterjack_cluster::registry::Assigned;
 use natterjack_config::options::Options;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_raft::member::{

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use natterjack_cluster::driver::stream_of;
-use natterjack_jetstream::meta::{Assigned, Assignment, CLUSTER_GROUP, META_GROUP, Meta, Registry};
+use natterjack_cluster::registry::{Assigned, CLUSTER_GROUP, Registry};
+use natterjack_jetstream::meta::{Assignment, META_GROUP, Meta};
 use natterjack_raft::member::AppliedState;
 use natterjack_store::{Disk, Encryption, GroupId, fsck};
 

@@ -1,7 +1,8 @@
 //! Standalone streams from before this server joined a cluster. They are pending imports until the meta group has
 //! assigned them.
 
-use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, META_GROUP};
+use natterjack_cluster::registry::CLUSTER_GROUP;
+use natterjack_jetstream::meta::{Assignment, Change, META_GROUP};
 use natterjack_jsapi::stream::Storage;
 use natterjack_net::spawn::run_blocking;
 use natterjack_raft::member::AppliedState;

@@ -31,7 +31,6 @@ use natterjack_store::MsgStore;
 use natterjack_subject::FilterTrie;
 
 use crate::clock::Now;
-pub(crate) use crate::codec::{put, put_bytes, take, take_bytes};
 use crate::effect::Effects;
 use crate::effect::Level;
 pub use ack::AckCounts;

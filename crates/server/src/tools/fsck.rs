@@ -9,7 +9,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, META_GROUP, Meta};
+use natterjack_cluster::registry::CLUSTER_GROUP;
+use natterjack_jetstream::meta::{Assignment, Change, META_GROUP, Meta};
 use natterjack_jetstream_server::storage::names::{StoredNames, StreamName};
 use natterjack_jetstream_server::storage::{StoreLock, misplaced};
 use natterjack_jsapi::GoTime;

@@ -1,7 +1,7 @@
 //! Creates and deletes a stream and its consumers again and again. No server may keep anything of them.
 
+use natterjack_cluster::registry::Entry;
 use natterjack_jetstream::Command;
-use natterjack_jetstream::meta::Entry;
 use natterjack_jsapi::errors;
 
 use super::requests::{create_stream, request};

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use natterjack_cluster::assignment::{moves, placement};
+use natterjack_cluster::registry::{Assigned, Entry};
 use natterjack_cluster::{Node as _, membership};
-use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::errors;
 use natterjack_jsapi::stream::{Placement, StreamConfig};
 use natterjack_raft::member::ServerId;

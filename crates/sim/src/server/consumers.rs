@@ -8,9 +8,9 @@ use std::time::Duration;
 use natterjack_cluster::driver::{
     ConsumerDriver, ConsumerStartup, MemberEvent, ReplicaDriver, Sink, consumer_group_number, ready_servers,
 };
+use natterjack_cluster::registry::Assigned;
 use natterjack_cluster::{Node as _, leadership};
 use natterjack_jetstream::GroupedConsumer;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{GroupAction, GroupKey, GroupServers, Now};
 use natterjack_jsapi::GoTime;
 use natterjack_raft::member::{JournalLog, ProposalId};

@@ -18,12 +18,13 @@ use links::Links;
 use natterjack_cluster::membership::quorum::RESCUE_TIMEOUT;
 use natterjack_cluster::meta::{self, META, MetaState};
 use natterjack_cluster::reconcile::{Opening, cleanup, snapshots};
+use natterjack_cluster::registry::CLUSTER_GROUP;
 use natterjack_cluster::rpc::{self, Envelope};
 use natterjack_cluster::{
     Disposal, LocalReplica as _, Node, Notice, Peer, Service, Settings, Task, leadership,
 };
 use natterjack_jetstream::Command;
-use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP};
+use natterjack_jetstream::meta::Assignment;
 use natterjack_jetstream::stream::config::same;
 use natterjack_jsapi::GoTime;
 use natterjack_raft::member::{JournalLog, ServerId};

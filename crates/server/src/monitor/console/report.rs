@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use natterjack_broker::broker::Broker;
+use natterjack_cluster::registry::Assigned;
 use natterjack_console::exchange::Wanted;
 use natterjack_console::report::{
     self, Assignment, CLIENTS_MAX, CLOSED_CLIENTS_MAX, CONSUMERS_MAX, Consumer, Link, MQTT_ENTRIES_MAX,
@@ -16,7 +17,6 @@ use natterjack_console::report::{
 use natterjack_console::view::Audience;
 use natterjack_findings::capacity;
 use natterjack_findings::server::certificates;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream_server::ClusterNode;
 use natterjack_jetstream_server::stream::Stream;
 use natterjack_net::spawn::run_blocking;

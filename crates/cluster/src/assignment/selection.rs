@@ -1,5 +1,6 @@
 //! Selects the servers for a stream (jetstream_cluster.go `selectPeerGroup`): suitable ones, least loaded first. A pure
 //! function of its arguments.
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,44 +8,44 @@ use std::fmt::Write as _;
 use natterjack_jsapi::stream::{Placement, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
-use super::registry::Load;
+use crate::registry::Load;
 
 /// Tag that excludes a server from placement.
 const EXCLUDED: &str = "!jetstream";
 
 /// A server that may hold streams.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Candidate {
+pub(super) struct Candidate {
     /// Server id.
-    pub id: u64,
+    pub(super) id: u64,
     /// The cluster it belongs to.
-    pub cluster: String,
+    pub(super) cluster: String,
     /// Server tags.
-    pub tags: Vec<String>,
+    pub(super) tags: Vec<String>,
     /// Whether the server was seen recently.
-    pub is_online: bool,
+    pub(super) is_online: bool,
     /// Whether the server has JetStream enabled.
-    pub has_jetstream: bool,
+    pub(super) has_jetstream: bool,
     /// Whether the client that creates the stream is connected to this server. Breaks ties: that client often publishes
     /// too, and saves two hops.
-    pub has_requester: bool,
+    pub(super) has_requester: bool,
     /// Free bytes after the reservations of streams with `max_bytes`; `None` if the server was not queried.
-    pub free: Option<u64>,
+    pub(super) free: Option<u64>,
     /// Streams already assigned to the server.
-    pub load: Load,
+    pub(super) load: Load,
 }
 
 /// Requirements of a stream for the servers it is placed on.
 #[derive(Debug, Clone, Copy)]
-pub struct Requirements<'a> {
+pub(super) struct Requirements<'a> {
     /// The stream's configuration.
-    pub config: &'a StreamConfig,
+    pub(super) config: &'a StreamConfig,
     /// The requester's cluster, if the configuration names none.
-    pub cluster: &'a str,
+    pub(super) cluster: &'a str,
     /// Tag prefix in which the selected servers must differ; empty for none.
-    pub unique_tag: &'a str,
+    pub(super) unique_tag: &'a str,
     /// A server with this many raft groups, including the meta group, gets no more streams; 0 is unlimited.
-    pub replicated_max: usize,
+    pub(super) replicated_max: usize,
 }
 
 /// Why a server is excluded, in the order of nats-server's error text.
@@ -73,7 +74,7 @@ impl Exclusion {
 
 /// Why servers were excluded from a placement.
 #[derive(Debug, Default)]
-pub struct Reasons {
+pub(super) struct Reasons {
     exclusions: BTreeSet<Exclusion>,
     missing: BTreeSet<String>,
     unwanted: BTreeSet<String>,
@@ -82,13 +83,12 @@ pub struct Reasons {
 impl Reasons {
     /// Whether a suitable server was excluded only because it is offline.
     #[must_use]
-    pub fn has_offline(&self) -> bool {
+    pub(super) fn has_offline(&self) -> bool {
         self.exclusions.contains(&Exclusion::Offline)
     }
 
     /// Adds the reasons of another cluster.
-    #[doc(hidden)]
-    pub fn merge(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, other: Self) {
         self.exclusions.extend(other.exclusions);
         self.missing.extend(other.missing);
         self.unwanted.extend(other.unwanted);
@@ -96,7 +96,7 @@ impl Reasons {
 
     /// Builds error 10005 with nats-server's text.
     #[must_use]
-    pub fn error(&self) -> ApiError {
+    pub(super) fn error(&self) -> ApiError {
         let mut text = "no suitable peers for placement".to_owned();
         for exclusion in &self.exclusions {
             text.push_str(", ");
@@ -172,7 +172,11 @@ fn unique_tag_of<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
 ///
 /// # Errors
 /// The reasons for exclusion, if too few servers are suitable.
-pub fn place(required: &Requirements<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, Reasons> {
+pub(super) fn place(
+    required: &Requirements<'_>,
+    keep: &[u64],
+    servers: &[Candidate],
+) -> Result<Vec<u64>, Reasons> {
     let replicas = usize::try_from(required.config.num_replicas.max(1)).unwrap_or(usize::MAX);
     let placement = required.config.placement.clone().unwrap_or_default();
     let cluster = match placement.cluster.as_str() {
@@ -376,7 +380,7 @@ mod tests {
     #[test]
     fn streams_and_leaders_are_spread() {
         let (one, three) = (config(1, &[]), config(3, &[]));
-        let mut registry = super::super::Registry::default();
+        let mut registry = crate::registry::Registry::default();
         let mut leaders = Vec::new();
         for index in 1..=6u64 {
             let loads = registry.loads();
@@ -391,8 +395,8 @@ mod tests {
                 name: index.to_string(),
                 ..config.clone()
             };
-            let assigned = super::super::Assigned::new("A", natterjack_jsapi::GoTime(0), config, &members);
-            registry.apply(index, super::super::Entry::Create(Box::new(assigned)));
+            let assigned = crate::registry::Assigned::new("A", natterjack_jsapi::GoTime(0), config, &members);
+            registry.apply(index, crate::registry::Entry::Create(Box::new(assigned)));
         }
         leaders.sort_unstable();
         assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);

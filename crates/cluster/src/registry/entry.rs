@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use natterjack_jetstream::codec::{put, put_bytes, take, take_bytes, take_text};
+use natterjack_jetstream::meta::{TemplateOf, put_template, take_template};
 use natterjack_jsapi::json;
 use natterjack_jsapi::stream::StreamConfig;
 
-use super::super::{TemplateOf, put_template, take_template, take_text};
 use super::{Assigned, VERSION, durables, put_members, take_members};
-use crate::consumer::{put, put_bytes, take, take_bytes};
 
 /// An entry of the meta group's log.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub enum Entry {
     /// Creates a stream. Void if the account already has one of that name.
     Create(Box<Assigned>),
@@ -45,14 +44,14 @@ pub enum Entry {
         group: u64,
     },
     /// Records a tombstone for a consumer that is deleted while its stream has no leader. The next leader applies it.
-    Doom {
+    AddTombstone {
         /// The stream's group id.
         group: u64,
         /// Consumer name.
         consumer: String,
     },
     /// Clears the tombstones that the stream's leader has applied.
-    Bury {
+    DropTombstones {
         /// The stream's group id.
         group: u64,
         /// Index of the last applied tombstone.
@@ -69,7 +68,6 @@ pub enum Entry {
     },
     /// Assigns a new group id to a stream that has lost all replicas, so that a replica that reappears is never mixed
     /// with the new ones.
-    #[doc(hidden)]
     Recreate {
         /// The old group id.
         group: u64,
@@ -81,7 +79,6 @@ pub enum Entry {
         preferred: u64,
     },
     /// Records changes of the durable consumers of an R1 stream.
-    #[doc(hidden)]
     Durables {
         /// The stream's group id.
         group: u64,
@@ -107,8 +104,8 @@ impl Entry {
             Self::Configure { group, .. }
             | Self::Place { group, .. }
             | Self::Return { group }
-            | Self::Doom { group, .. }
-            | Self::Bury { group, .. }
+            | Self::AddTombstone { group, .. }
+            | Self::DropTombstones { group, .. }
             | Self::Recreate { group, .. }
             | Self::Durables { group, .. }
             | Self::Delete { group } => Some(*group),
@@ -157,7 +154,7 @@ impl Entry {
                 out.push(7);
                 put(&mut out, *group);
             }
-            Self::Doom { group, consumer } => {
+            Self::AddTombstone { group, consumer } => {
                 out.push(8);
                 put(&mut out, *group);
                 put_bytes(&mut out, consumer.as_bytes());
@@ -174,7 +171,7 @@ impl Entry {
                 put(&mut out, *placed);
                 put_members(&mut out, members, *preferred);
             }
-            Self::Bury { group, upto } => {
+            Self::DropTombstones { group, upto } => {
                 out.push(9);
                 put(&mut out, *group);
                 put(&mut out, *upto);
@@ -212,7 +209,7 @@ impl Entry {
             },
             [VERSION, 7] => Self::Return { group: take(rest)? },
             [VERSION, 8] => durables::entry(take(rest)?, take_text(rest)?)?,
-            [VERSION, 9] => Self::Bury {
+            [VERSION, 9] => Self::DropTombstones {
                 group: take(rest)?,
                 upto: take(rest)?,
             },

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use natterjack_jetstream::codec::{put, put_bytes};
+
 use super::{Applied, Entry, Registry};
-use crate::consumer::{put, put_bytes};
 
 const NO_GROUP: u64 = 0;
 
@@ -21,7 +22,7 @@ pub(super) fn as_tombstone(group: u64, changes: &[(String, Option<String>)]) -> 
         text.extend(["\n", name]);
         text.extend(config.iter().flat_map(|config| [" ", config]));
     }
-    Entry::Doom {
+    Entry::AddTombstone {
         group: NO_GROUP,
         consumer: text,
     }
@@ -30,7 +31,7 @@ pub(super) fn as_tombstone(group: u64, changes: &[(String, Option<String>)]) -> 
 /// Decodes a stored tombstone, which is either a real one or an [`Entry::Durables`].
 pub(super) fn entry(group: u64, text: String) -> Option<Entry> {
     if group != NO_GROUP {
-        return Some(Entry::Doom {
+        return Some(Entry::AddTombstone {
             group,
             consumer: text,
         });
@@ -48,7 +49,6 @@ pub(super) fn entry(group: u64, text: String) -> Option<Entry> {
 
 impl Registry {
     /// Recorded consumers of a stream by name, with entry index and JSON. An index below `group` is from before a recreation.
-    #[doc(hidden)]
     #[must_use]
     pub fn durables(&self, group: u64) -> Option<&BTreeMap<String, (u64, String)>> {
         self.durables.get(&group)

@@ -1,5 +1,6 @@
 //! The meta state: the stream assignments of a cluster. This is the state machine of the meta group; it depends only on
 //! the log, so it is the same on every member.
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 
 mod durables;
 mod entry;
@@ -7,14 +8,14 @@ mod entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use natterjack_jetstream::codec::{put, put_bytes, take, take_bytes, take_text};
+use natterjack_jetstream::meta::{Meta, TemplateOf, put_template, take_template};
 use natterjack_jsapi::request::Template;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::GroupId;
 use natterjack_subject::names::name_hash;
 
-use super::{Meta, TemplateOf, put_template, take_template, take_text};
-use crate::consumer::{put, put_bytes, take, take_bytes};
 pub use entry::{Applied, Entry};
 
 /// Format version, well above those of the local catalog.
@@ -28,7 +29,6 @@ const NAME_CHARS: usize = 8;
 
 /// A stream assignment: a clustered stream and its servers.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct Assigned {
     /// Group id: the index of the meta log entry that created the stream. Never reused.
     pub group: u64,
@@ -144,7 +144,6 @@ fn take_members(bytes: &mut &[u8]) -> Option<(BTreeSet<u64>, u64)> {
 
 /// The placement of a stream before its last move.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct Origin {
     /// The configuration at that time; only `placement` and `num_replicas` are set.
     pub config: StreamConfig,
@@ -249,7 +248,6 @@ impl Registry {
     }
 
     /// Whether a stream that was created at `created` is known to have been deleted.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_deleted(&self, created: GoTime) -> bool {
         self.deleted.iter().any(|(_, removed)| *removed == created)
@@ -347,8 +345,8 @@ impl Registry {
                 preferred,
             } => self.recreate(index, group, placed, members, preferred),
             Entry::Durables { group, changes } => self.record_durables(index, group, changes),
-            Entry::Doom { group, consumer } => self.add_tombstone(index, group, consumer),
-            Entry::Bury { group, upto } => self.clear_tombstones(group, upto),
+            Entry::AddTombstone { group, consumer } => self.add_tombstone(index, group, consumer),
+            Entry::DropTombstones { group, upto } => self.clear_tombstones(group, upto),
             Entry::CreateTemplate(of) => {
                 let key = (of.account.clone(), of.template.name.clone());
                 self.templates.insert(key, *of);
@@ -541,7 +539,8 @@ mod tests {
     use natterjack_store::GroupId;
     use proptest::prelude::*;
 
-    use super::super::{Assignment, Change};
+    use natterjack_jetstream::meta::{Assignment, Change};
+
     use super::*;
 
     fn config(name: &str, replicas: i64) -> StreamConfig {
@@ -601,7 +600,7 @@ mod tests {
     fn clearing_tombstones_keeps_later_ones() {
         let mut registry = Registry::default();
         registry.apply(1, create("S", &[1]));
-        let tombstone = |group, name: &str| Entry::Doom {
+        let tombstone = |group, name: &str| Entry::AddTombstone {
             group,
             consumer: name.into(),
         };
@@ -616,7 +615,7 @@ mod tests {
             outcomes,
             [Applied::Done, Applied::Void, Applied::Void, Applied::Done]
         );
-        registry.apply(6, Entry::Bury { group: 1, upto: 2 });
+        registry.apply(6, Entry::DropTombstones { group: 1, upto: 2 });
         assert_eq!(registry.tombstones(1), Some(&[("b".to_owned(), 5)].into()));
         registry.apply(7, Entry::Delete { group: 1 });
         assert_eq!(registry.tombstones(1), None);
@@ -682,7 +681,7 @@ mod tests {
                     },
                     4 => Entry::Delete { group },
                     5 => Entry::Return { group },
-                    6 => Entry::Doom {
+                    6 => Entry::AddTombstone {
                         group,
                         consumer: name.into(),
                     },
@@ -696,7 +695,7 @@ mod tests {
                         group,
                         changes: vec![(name.into(), (seen > 3).then(|| "{ }".into()))],
                     },
-                    7 => Entry::Bury { group, upto: seen },
+                    7 => Entry::DropTombstones { group, upto: seen },
                     _ => Entry::CreateTemplate(Box::new(TemplateOf {
                         account: "A".into(),
                         template,

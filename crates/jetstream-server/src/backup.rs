@@ -16,7 +16,7 @@ use natterjack_broker::account::{Account, Watcher};
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
-use natterjack_jetstream::archive::Packer;
+use natterjack_formats::archive::Packer;
 use natterjack_jetstream::{Effects as _, pack_messages};
 use natterjack_store::{Cold, Seq, Snapshot};
 use tokio::sync::Notify;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use natterjack_formats::archive::Entry;
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jetstream::Environment;
-use natterjack_jetstream::archive::Entry;
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jetstream::meta::Change;
 use natterjack_jetstream::restore::ConsumerAdmission;
 use natterjack_jetstream::stream::{Context, check_restore};

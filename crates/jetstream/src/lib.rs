@@ -27,8 +27,6 @@ mod transcript;
 pub mod usage;
 
 #[doc(inline)]
-pub use natterjack_formats::{archive, filestore};
-
 pub use allowance::Allowances;
 pub use batching::BatchLimits;
 pub use clock::Now;

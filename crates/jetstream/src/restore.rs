@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
+use natterjack_formats::archive::Entry;
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState};
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::{Discard, Storage, StreamConfig};
 use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::accounted;
 
-use crate::archive::Entry;
 use crate::clock::Now;
 use crate::consumer::config::check_replacing;
 use crate::consumer::{CheckContext, DecodedConsumer, clamp_replicas, is_state_in_range};
 use crate::environment::Environment;
-use crate::filestore::{ConsumerMeta, ConsumerState};
 use crate::group::{check_consumer_count, check_work_queue_overlap, consumer_limits};
 
 /// Headers that a server may have added to a message of `max_payload`, as to a sourced one or a dead letter, bytes.

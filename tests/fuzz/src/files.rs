@@ -4,13 +4,13 @@
 use std::convert::Infallible;
 use std::io::{Read as _, Write as _};
 
-use natterjack_jetstream::Now;
-use natterjack_jetstream::archive::{CONSUMERS, Packer, STATE, Unpacker};
-use natterjack_jetstream::consumer::Consumers;
-use natterjack_jetstream::consumer::archived;
-use natterjack_jetstream::filestore::{
+use natterjack_formats::archive::{CONSUMERS, Packer, STATE, Unpacker};
+use natterjack_formats::filestore::{
     Block, Checksums, ConsumerMeta, ConsumerState, Found, Index, Keys, Layout, SourcesState, StreamMeta, Walk,
 };
+use natterjack_jetstream::Now;
+use natterjack_jetstream::consumer::Consumers;
+use natterjack_jetstream::consumer::archived;
 use natterjack_jsapi::json::{self, Base64, GoJson as _};
 use natterjack_jsapi::stream::StreamState;
 

@@ -2,7 +2,7 @@
 
 use natterjack_conf::Source;
 use natterjack_config::{Flags, HttpUrl, Loaded, Options};
-use natterjack_jetstream::filestore::{ConsumerMeta, StreamMeta};
+use natterjack_formats::filestore::{ConsumerMeta, StreamMeta};
 use natterjack_jetstream::{Environment, consumer, stream};
 use natterjack_jsapi::ack::{self, AckKind, AckSubject};
 use natterjack_jsapi::consumer::{ConsumerInfo, CreateRequest};

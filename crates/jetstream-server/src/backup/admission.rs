@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use natterjack_broker::login::limits::max_payload;
 use natterjack_cluster::rpc::{Capacity, ask_all};
-use natterjack_jetstream::archive::{CONSUMERS, Entry, STATE};
+use natterjack_formats::archive::{CONSUMERS, Entry, STATE};
 use natterjack_jetstream::restore::{ArchiveAdmission, no_room};
 use natterjack_jetstream::stream::check_restore;
 use natterjack_jsapi::stream::{Storage, StreamConfig};

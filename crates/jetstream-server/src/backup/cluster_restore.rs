@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use natterjack_cluster::assignment::by_preference;
 use natterjack_cluster::registry::Assigned;
-use natterjack_jetstream::archive;
+use natterjack_formats::archive;
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
 use natterjack_net::clock;

@@ -8,9 +8,9 @@ use std::fs;
 use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Component, Path};
 
-use natterjack_jetstream::archive::{CONSUMERS, Packer, STATE, s2};
+use natterjack_formats::archive::{CONSUMERS, Packer, STATE, s2};
+use natterjack_formats::filestore::StreamMeta;
 use natterjack_jetstream::consumer::archived;
-use natterjack_jetstream::filestore::StreamMeta;
 use natterjack_jetstream::restore::no_room;
 use natterjack_jsapi::json::GoJson as _;
 use natterjack_jsapi::stream::{Storage, StreamState};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use natterjack_jetstream::filestore::BadBlock;
+use natterjack_formats::filestore::BadBlock;
 
 /// Why a file of a nats-server store cannot be read.
 #[derive(Debug, thiserror::Error)]

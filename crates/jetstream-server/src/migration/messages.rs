@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use natterjack_jetstream::archive::Entry;
-use natterjack_jetstream::filestore::{Block, Found, Index, Keys, Layout, Message, Walk};
+use natterjack_formats::archive::Entry;
+use natterjack_formats::filestore::{Block, Found, Index, Keys, Layout, Message, Walk};
 use natterjack_subject::routable::Routable;
 
 use super::error::NatsStoreError;

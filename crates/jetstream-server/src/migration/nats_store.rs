@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use natterjack_config::options::{Options, Secret};
-use natterjack_jetstream::filestore::{
+use natterjack_formats::filestore::{
     Checksums, ConsumerMeta, ConsumerState, FileKey, Keys, SourcesState, StreamMeta,
 };
 

@@ -7,8 +7,8 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use natterjack_config::options::Options;
-use natterjack_jetstream::archive::s2;
-use natterjack_jetstream::filestore::raft::{self, LogPosition};
+use natterjack_formats::archive::s2;
+use natterjack_formats::filestore::raft::{self, LogPosition};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json::{self, GoFields};

@@ -3,9 +3,9 @@
 use std::io;
 
 use natterjack_cluster::registry::{CLUSTER_GROUP, Entry, Registry};
+use natterjack_formats::filestore::StreamMeta;
 use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::consumer::Names;
-use natterjack_jetstream::filestore::StreamMeta;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::stream::Storage;
 use natterjack_raft::member::{AppliedState, JournalLog, LogStorage as _};

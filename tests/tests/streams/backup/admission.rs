@@ -1,7 +1,7 @@
 //! A restore is held to the limits of its account and server, and leaves nothing behind when it exceeds one.
 
 use async_nats::{Client, ConnectOptions};
-use natterjack_jetstream::archive::Packer;
+use natterjack_formats::archive::Packer;
 use natterjack_tests::{Noise, Outcome, Server, cluster, is_original, patient, run};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use natterjack_jetstream::filestore::{Block, Checksums, ConsumerMeta, ConsumerState, Index, Message};
+use natterjack_formats::filestore::{Block, Checksums, ConsumerMeta, ConsumerState, Index, Message};
 
 use super::ConvertError;
 use crate::backup::staging::StagingFile;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use natterjack_jetstream::archive::Packer;
+use natterjack_formats::archive::Packer;
 use natterjack_jetstream::pack_messages;
 use natterjack_store::{Cold, ColdSource, Message, Seq};
 

@@ -1,8 +1,8 @@
 //! Requests that read or fill a whole stream: snapshots, restores, imports and exports.
 
+use natterjack_formats::archive::{Entry, Packer};
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jetstream::StreamGroup;
-use natterjack_jetstream::archive::{Entry, Packer};
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jsapi::stream::StreamState;
 use natterjack_jsapi::{ApiError, GoTime};
 use natterjack_net::spawn::run_blocking;

@@ -1,5 +1,6 @@
 //! Converts consumers to and from nats-server's formats: backup archives and file store files.
 
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, Delivery, Sequences};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json::Base64;
@@ -14,7 +15,6 @@ use crate::clock::Now;
 use crate::consumer::machine::ack_wait_ns;
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Consumers, Created, Owner};
-use crate::filestore::{ConsumerMeta, ConsumerState, Delivery, Sequences};
 
 impl From<SequencePair> for Sequences {
     fn from(pair: SequencePair) -> Self {

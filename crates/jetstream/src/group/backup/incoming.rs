@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::extensions::incoming::{
     ConsumerPosition, DIGEST_BYTES_MAX, Digest, ENTRIES_MAX, Fill, FillMessage, Span,
 };
@@ -13,7 +14,6 @@ use natterjack_subject::routable::Routable;
 use natterjack_subject::{Filter, FilterSet};
 
 use super::TS_NS_MAX;
-use crate::archive::Entry;
 use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::consumer::starting_point;

@@ -5,6 +5,8 @@ mod incoming;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use natterjack_formats::archive::{CONSUMERS, Entry, Packer, STATE};
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::json::GoJson as _;
@@ -15,11 +17,9 @@ use natterjack_subject::routable::Routable;
 pub use self::incoming::FillWait;
 pub(super) use self::incoming::GAP_RECORDS_MAX;
 use super::StreamGroup;
-use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::clamp_replicas;
-use crate::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 use crate::restore::{no_room, stored_bytes};
 
 /// Messages packed at a time.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::{Nanos, errors};
 
 use super::{SECOND, World};
-use crate::archive::Entry;
 use crate::usage::{Charge, Usage};
 
 fn filled() -> World {

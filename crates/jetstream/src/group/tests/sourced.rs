@@ -1,5 +1,6 @@
 //! Mirrors and sources: their requests, the messages they store, and where they resume after a restart.
 
+use natterjack_formats::archive::Entry;
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
@@ -8,7 +9,6 @@ use natterjack_subject::names::name_hash;
 
 use super::{SECOND, World};
 use crate::Command;
-use crate::archive::Entry;
 use crate::source::Next;
 
 fn origin(change: impl FnOnce(&mut StreamConfig)) -> World {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use natterjack_config::options::Options;
-use natterjack_jetstream::filestore::raft::LogPosition;
+use natterjack_formats::filestore::raft::LogPosition;
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::raft_state::{AssignedStream, RaftState};
 use natterjack_jsapi::stream::Storage;

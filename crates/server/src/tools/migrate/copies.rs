@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use natterjack_jetstream::filestore::raft::LogPosition;
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState};
+use natterjack_formats::filestore::raft::LogPosition;
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState};
 use natterjack_jetstream_server::migration::messages;
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jsapi::stream::{Retention, StreamConfig};

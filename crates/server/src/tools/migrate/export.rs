@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use natterjack_config::options::Options;
 use natterjack_files::private;
-use natterjack_jetstream::filestore::{BlockWriter, Checksums, Message};
+use natterjack_formats::filestore::{BlockWriter, Checksums, Message};
 use natterjack_jetstream_server::JetStream;
 use natterjack_jetstream_server::migration::{StoredStream, imported};
 use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use natterjack_config::options::Options;
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jetstream_server::migration::imported::{self, Digests, Key};
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::{ImportItem, admit_consumers, messages, unfinished};

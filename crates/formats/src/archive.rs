@@ -92,7 +92,7 @@ impl Packer {
     }
 
     /// Adds an entry.
-    pub fn add(&mut self, name: &[u8], (ts_ns, seq): (i64, u64), headers: &[u8], payload: &[u8]) {
+    pub fn add(&mut self, name: &[u8], ts_ns: i64, seq: u64, headers: &[u8], payload: &[u8]) {
         let mut head = Vec::with_capacity(name.len().saturating_add(32));
         put_uvarint(&mut head, name.len() as u64);
         put_uvarint(&mut head, ((ts_ns << 1) ^ (ts_ns >> 63)).cast_unsigned());
@@ -126,7 +126,7 @@ impl Packer {
 
     /// Ends the archive and returns its last part.
     pub fn finish(mut self) -> Vec<u8> {
-        self.add(&[], (0, 0), &[], &[]);
+        self.add(&[], 0, 0, &[], &[]);
         let _written = self.0.flush();
         self.take()
     }
@@ -260,7 +260,7 @@ mod tests {
             }).collect();
             let mut packer = Packer::default();
             for e in &entries {
-                packer.add(&e.name, (e.ts_ns, e.seq), &e.headers, &e.payload);
+                packer.add(&e.name,e.ts_ns, e.seq, &e.headers, &e.payload);
             }
             let bytes = packer.finish();
             prop_assert_eq!(unpack(&bytes), Ok(entries));
@@ -271,10 +271,10 @@ mod tests {
         fn a_second_packer_continues_a_paused_archive(first in 0u64..9, second in 0u64..9) {
             let (mut head, mut rest) = (Packer::default(), Packer::resume());
             for seq in 0..first {
-                head.add(b"a", (0, seq), &[], &[]);
+                head.add(b"a",0, seq, &[], &[]);
             }
             for seq in 0..second {
-                rest.add(b"b", (0, seq), &[], &[]);
+                rest.add(b"b",0, seq, &[], &[]);
             }
             let bytes = [head.pause(), rest.finish()].concat();
             let entries = unpack(&bytes).unwrap();
@@ -284,7 +284,7 @@ mod tests {
         #[test]
         fn truncated_archives_are_errors(cut in 1usize..40) {
             let mut packer = Packer::default();
-            packer.add(b"a", (1, 1), &[], &[7; 40]);
+            packer.add(b"a",1, 1, &[], &[7; 40]);
             let bytes = packer.finish();
             prop_assert_eq!(unpack(&[]), Err(BadArchive::Short));
             prop_assert_eq!(unpack(&bytes[..bytes.len() - cut]).is_err(), true);

@@ -105,10 +105,10 @@ impl Stopwatch {
     ) {
         let elapsed = now_ns.saturating_sub(stored.proposed_ns);
         timings.commit[self.replicas].add(bucket_index(elapsed), 1, elapsed);
-        if stored.received_ns > 0 && stored.told > 0 {
+        if stored.received_ns > 0 && stored.acks > 0 {
             let elapsed = now_ns.saturating_sub(stored.received_ns);
-            let sum = elapsed.saturating_mul(stored.told);
-            timings.publish[self.replicas].add(bucket_index(elapsed), stored.told, sum);
+            let sum = elapsed.saturating_mul(stored.acks);
+            timings.publish[self.replicas].add(bucket_index(elapsed), stored.acks, sum);
         }
     }
 
@@ -146,7 +146,7 @@ mod tests {
         let mut watch = Stopwatch::default();
         watch.begin(3, 100 * MS.cast_signed(), 5 * MS);
         let stored = Stored {
-            told: 7,
+            acks: 7,
             received_ns: 5 * MS,
             proposed_ns: 9 * MS,
         };

@@ -43,7 +43,7 @@ pub struct Delivery<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stored {
     /// Number of acks sent.
-    pub told: u64,
+    pub acks: u64,
     /// When the first message was received; 0 if that is not measured.
     pub received_ns: u64,
     /// When they were proposed to the log.

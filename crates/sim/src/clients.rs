@@ -156,7 +156,7 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
         let id = replica.served(name)?;
         replica
             .group
-            .on_ack(id, now, &ack, (body, confirm), &mut replica.outbox);
+            .on_ack(id, now, &ack, body, confirm, &mut replica.outbox);
         Some(())
     });
 }

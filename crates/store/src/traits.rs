@@ -89,16 +89,16 @@ pub trait Removed {
     fn removed(&mut self, seq: Seq, subject: &[u8]);
 
     /// Announces that message `seq` of an entry is being stored. It causes all removals until the next call.
-    fn comes(&mut self, _seq: Seq) {}
+    fn storing(&mut self, _seq: Seq) {}
 
     /// Whether each removal must be reported. If not, a purge may remove many messages without a call.
-    fn listens(&self) -> bool {
+    fn wants_removals(&self) -> bool {
         true
     }
 
     /// Whether removals among `seqs` must be reported. If not, the store may remove them without a call.
-    fn listens_to(&self, _seqs: std::ops::Range<Seq>) -> bool {
-        self.listens()
+    fn wants_removals_in(&self, _seqs: std::ops::Range<Seq>) -> bool {
+        self.wants_removals()
     }
 }
 
@@ -109,7 +109,7 @@ pub struct IgnoreRemoved;
 impl Removed for IgnoreRemoved {
     fn removed(&mut self, _seq: Seq, _subject: &[u8]) {}
 
-    fn listens(&self) -> bool {
+    fn wants_removals(&self) -> bool {
         false
     }
 }

@@ -76,7 +76,8 @@ pub(crate) fn backup_seeds(seeds: &mut Seeds) {
         let mut packer = Packer::default();
         packer.add(
             STATE.as_bytes(),
-            (1, 0),
+            1,
+            0,
             &[],
             br#"{"messages":2,"first_seq":1,"last_seq":99}"#,
         );
@@ -84,11 +85,12 @@ pub(crate) fn backup_seeds(seeds: &mut Seeds) {
         let state = ConsumerState::read(&files.consumer_state).expect("a seed has a consumer");
         packer.add(
             format!("{CONSUMERS}C").as_bytes(),
-            (1, 0),
+            1,
+            0,
             &[],
             &archived(&meta, &state, NOW),
         );
-        packer.add(b"a.b", (2, 1), b"NATS/1.0\r\nA: b\r\n\r\n", b"payload");
+        packer.add(b"a.b", 2, 1, b"NATS/1.0\r\nA: b\r\n\r\n", b"payload");
         let archive = packer.finish();
         seeds.add(decompressed(&archive));
         seeds.add(archive);

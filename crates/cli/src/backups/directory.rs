@@ -213,8 +213,13 @@ impl BackupWriter {
     }
 
     pub(super) fn add(&mut self, entry: &Entry) -> anyhow::Result<()> {
-        let at = (entry.ts_ns, entry.seq);
-        self.packer.add(&entry.name, at, &entry.headers, &entry.payload);
+        self.packer.add(
+            &entry.name,
+            entry.ts_ns,
+            entry.seq,
+            &entry.headers,
+            &entry.payload,
+        );
         if self.packer.ready() >= WRITE_BYTES {
             let ready = self.packer.take();
             self.body.write_all(&ready)?;
@@ -229,7 +234,7 @@ impl BackupWriter {
         let mut body = self.body.into_inner().map_err(io::IntoInnerError::into_error)?;
         body.rewind()?;
         let mut head = Packer::default();
-        head.add(STATE.as_bytes(), (ts_ns, 0), &[], &serde_json::to_vec(state)?);
+        head.add(STATE.as_bytes(), ts_ns, 0, &[], &serde_json::to_vec(state)?);
         let mut archive = private::create(self.staging.path().join(ARCHIVE))?;
         archive.write_all(&head.pause())?;
         io::copy(&mut body, &mut archive)?;

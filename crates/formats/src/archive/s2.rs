@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn any_number_of_chunks_is_skipped() {
         let mut packer = Packer::default();
-        packer.add(b"a", (1, 1), &[], b"payload");
+        packer.add(b"a", 1, 1, &[], b"payload");
         let archive = [
             &IDENTIFIERS[0][..],
             &b"\xfe\0\0\0".repeat(200_000),

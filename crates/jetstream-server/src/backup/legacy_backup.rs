@@ -204,8 +204,13 @@ fn pack(files: &mut Files, mut out: StagingFile) -> Result<(), ConvertError> {
     let stream = meta.map_err(NatsStoreError::InvalidMeta)?.config.name;
     let (mut packer, now) = (Packer::default(), time::now());
     let last_seq = files.messages(&stream, |message| {
-        let position = (message.ts_ns, message.seq);
-        packer.add(message.subject, position, message.headers, message.payload);
+        packer.add(
+            message.subject,
+            message.ts_ns,
+            message.seq,
+            message.headers,
+            message.payload,
+        );
         out.write_all(&packer.take())
     })?;
     let state = StreamState {
@@ -214,14 +219,15 @@ fn pack(files: &mut Files, mut out: StagingFile) -> Result<(), ConvertError> {
     };
     let mut json = Vec::new();
     state.encode(&mut json);
-    packer.add(STATE.as_bytes(), (now.wall_ns, 0), &[], &json);
+    packer.add(STATE.as_bytes(), now.wall_ns, 0, &[], &json);
     for name in files.consumer_names() {
         let consumer = files.consumer(&stream, &name);
         let (meta, state) = consumer.map_err(|why| ConvertError::DamagedConsumer { name, why })?;
         let name = format!("{CONSUMERS}{}", meta.name);
         packer.add(
             name.as_bytes(),
-            (now.wall_ns, 0),
+            now.wall_ns,
+            0,
             &[],
             &archived(&meta, &state, now),
         );

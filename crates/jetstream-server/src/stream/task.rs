@@ -401,8 +401,10 @@ impl StreamTask {
         {
             return;
         }
-        let body = (message.payload(), message.reply);
-        self.cx.group.on_ack(id, now, &ack, body, &mut self.cx.outbox);
+        let (body, reply) = (message.payload(), message.reply);
+        self.cx
+            .group
+            .on_ack(id, now, &ack, body, reply, &mut self.cx.outbox);
     }
 
     fn on_flow_reply(&mut self, inbox: &Inbox, buffered: &BufferedMessage, now: Now) {

@@ -33,7 +33,8 @@ impl StreamGroup {
         id: u32,
         now: Now,
         ack: &AckSubject<'_>,
-        (body, reply): (&[u8], Option<&[u8]>),
+        body: &[u8],
+        reply: Option<&[u8]>,
         fx: &mut dyn Effects,
     ) {
         let outcome = self.consumers.on_ack(id, now, ack, body, reply, fx);
@@ -110,7 +111,7 @@ impl StreamGroup {
                 timestamp_ns: now.wall_ns,
                 pending: 0,
             };
-            self.on_ack(id, now, &ack, (&[], None), fx);
+            self.on_ack(id, now, &ack, &[], None, fx);
         }
     }
 

@@ -314,7 +314,7 @@ impl StreamGroup {
 impl Waiters {
     pub(super) const fn timing(&self) -> Stored {
         Stored {
-            told: self.acks.len() as u64,
+            acks: self.acks.len() as u64,
             received_ns: self.received_ns,
             proposed_ns: self.proposed_ns,
         }

@@ -92,7 +92,7 @@ fn needs_renaming(line: &[u8]) -> bool {
 ///
 /// A `round` other than 0 distinguishes the dead letter from earlier ones of the same message and consumer.
 #[must_use]
-pub fn headers_of_round(original: &[u8], origin: &Origin<'_>, round: u64) -> Option<Vec<u8>> {
+pub fn headers(original: &[u8], origin: &Origin<'_>, round: u64) -> Option<Vec<u8>> {
     let (first, fields) = lines(original);
     let (mut out, mut hops) = (first.to_vec(), 0);
     for line in fields {
@@ -181,10 +181,6 @@ pub fn original_headers(block: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn headers(original: &[u8], origin: &Origin<'_>) -> Option<Vec<u8>> {
-        headers_of_round(original, origin, 0)
-    }
-
     const ORIGIN: Origin<'static> = Origin {
         stream: "S",
         consumer: "c",
@@ -201,17 +197,17 @@ mod tests {
         let original =
             b"NATS/1.0\r\nA:1\r\nNats-Msg-Id: x\r\nnats-ttl: 1\r\nA:  2 \r\nNatterjack-Original-B: 3\r\n\r\n";
         for original in [&original[..], &[]] {
-            let copy = headers(original, &ORIGIN).unwrap();
+            let copy = headers(original, &ORIGIN, 0).unwrap();
             let armed: Vec<&[u8]> = lines(&copy).1.filter(|line| has_prefix(line, "Nats-")).collect();
             assert_eq!(armed, [b"Nats-Msg-Id: S.c.5.7\r\n"]);
             assert_eq!(original_headers(&copy), original);
-            assert_eq!(original_headers(&headers(&copy, &ORIGIN).unwrap()), copy);
+            assert_eq!(original_headers(&headers(&copy, &ORIGIN, 0).unwrap()), copy);
         }
     }
 
     #[test]
     fn a_message_in_a_loop_stops() {
-        let copies = std::iter::successors(headers(&[], &ORIGIN), |copy| headers(copy, &ORIGIN));
+        let copies = std::iter::successors(headers(&[], &ORIGIN, 0), |copy| headers(copy, &ORIGIN, 0));
         assert_eq!(copies.take(100).count() as u64, HOPS_MAX);
     }
 }

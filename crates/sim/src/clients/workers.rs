@@ -185,7 +185,7 @@ impl Worker<'_> {
             let id = replica.served(self.name)?;
             replica
                 .group
-                .on_ack(id, now, ack, (body, confirm), &mut replica.outbox);
+                .on_ack(id, now, ack, body, confirm, &mut replica.outbox);
             heard += 1;
             Some(())
         });

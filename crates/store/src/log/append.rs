@@ -61,7 +61,7 @@ impl StreamLog {
         self.state.last_seq = seq;
         self.state.last_ts_ns = record.ts_ns();
         self.last_append_ns = record.ts_ns();
-        removed.comes(seq);
+        removed.storing(seq);
         // A rollup removes older messages even if it is not stored itself.
         self.roll_up(record, removed);
         if record.flags() & flags::SKIP != 0 {

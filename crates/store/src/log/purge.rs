@@ -19,7 +19,7 @@ impl StreamLog {
             .min(self.last().next());
         let is_all = filter.is_none() && purge.keep == 0 && end > self.last();
         let count = match filter {
-            None if is_all && !removed.listens() => self.purge_all(),
+            None if is_all && !removed.wants_removals() => self.purge_all(),
             None => self.remove_front(
                 end,
                 Amount::messages(self.state.msgs.saturating_sub(purge.keep)),

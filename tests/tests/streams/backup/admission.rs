@@ -23,19 +23,20 @@ async fn client(server: &Server, user: &str) -> Outcome<Client> {
 fn archive(consumers: &[(&str, Value)], count: u64, size: usize) -> Vec<u8> {
     let mut packer = Packer::default();
     let state = json!({"last_seq": count, "consumer_count": consumers.len()});
-    packer.add(b"state.json", (1, 0), &[], state.to_string().as_bytes());
+    packer.add(b"state.json", 1, 0, &[], state.to_string().as_bytes());
     for (name, config) in consumers {
         let pair = json!({"consumer_seq": 0, "stream_seq": 0});
         let entry = json!({"config": config, "state": {"delivered": pair, "ack_floor": pair}}).to_string();
         packer.add(
             format!("consumers/{name}").as_bytes(),
-            (1, 0),
+            1,
+            0,
             &[],
             entry.as_bytes(),
         );
     }
     for seq in 1..=count {
-        packer.add(b"s", (1, seq), &[], &vec![0; size]);
+        packer.add(b"s", 1, seq, &[], &vec![0; size]);
     }
     packer.finish()
 }

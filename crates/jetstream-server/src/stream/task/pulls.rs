@@ -327,8 +327,9 @@ impl Pulls {
             );
             let subject = request.ack_subject.as_ref().map(Base64Bytes::bytes);
             if let Some(ack) = subject.as_deref().and_then(AckSubject::parse) {
-                let body = (body.as_slice(), reply.as_deref());
-                cx.group.on_ack(id, time::now(), &ack, body, &mut cx.outbox);
+                let (body, reply) = (body.as_slice(), reply.as_deref());
+                cx.group
+                    .on_ack(id, time::now(), &ack, body, reply, &mut cx.outbox);
             } else if let Some(reply) = reply.filter(|reply| !cx.group.consumers().has_pull(id, reply)) {
                 self.dispatch(cx, id, &reply, &body);
             }

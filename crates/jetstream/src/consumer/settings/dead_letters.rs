@@ -110,7 +110,7 @@ impl Consumer {
             .state
             .redriven(sseq)
             .map_or_else(|| self.state.extras().round, |redriven| redriven.id);
-        let headers = dead_letter::headers_of_round(message.headers(), &origin, round)
+        let headers = dead_letter::headers(message.headers(), &origin, round)
             .ok_or_else(|| format!("loop: message {seq} has been a dead letter {HOPS_MAX} times"))?;
         match fx.send_dead_letter(subject.as_bytes(), self.id, sseq, &headers, message.payload()) {
             SendResult::Taken { .. } => Ok(()),

@@ -90,15 +90,15 @@ impl Removed for Listener<'_> {
         }
     }
 
-    fn comes(&mut self, seq: Seq) {
+    fn storing(&mut self, seq: Seq) {
         self.removed.newest = seq;
     }
 
-    fn listens(&self) -> bool {
+    fn wants_removals(&self) -> bool {
         self.removed.records_subjects || !self.removed.evicted_by.is_empty()
     }
 
-    fn listens_to(&self, seqs: Range<Seq>) -> bool {
+    fn wants_removals_in(&self, seqs: Range<Seq>) -> bool {
         self.removed.evicted_by.keys().any(|seq| seqs.contains(seq)) || self.removed.needs_any(seqs)
     }
 }

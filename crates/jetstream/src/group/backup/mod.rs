@@ -46,8 +46,13 @@ pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) ->
         from = seq.next();
         if let Ok(passing) = found {
             let record = passing.record();
-            let place = (record.ts_ns(), seq.0);
-            packer.add(record.subject(), place, record.headers(), record.payload());
+            packer.add(
+                record.subject(),
+                record.ts_ns(),
+                seq.0,
+                record.headers(),
+                record.payload(),
+            );
             bytes = bytes.saturating_add(record.stride());
         }
         left = left.saturating_sub(1);
@@ -68,11 +73,11 @@ impl StreamGroup {
         let state = self.info(now).state;
         let mut json = Vec::new();
         state.encode(&mut json);
-        packer.add(STATE.as_bytes(), (now.wall_ns, 0), &[], &json);
+        packer.add(STATE.as_bytes(), now.wall_ns, 0, &[], &json);
         if consumers {
             for (name, json) in self.consumers.stored(now) {
                 let name = format!("{CONSUMERS}{name}");
-                packer.add(name.as_bytes(), (now.wall_ns, 0), &[], &json);
+                packer.add(name.as_bytes(), now.wall_ns, 0, &[], &json);
             }
         }
         (state, self.stream.store.snapshot(self.applied, Bytes::new()))

@@ -17,7 +17,7 @@ fn push_consumer(world: &mut World, to: &str) -> u32 {
 fn send_ack(world: &mut World, id: u32, reply: &str, body: &[u8], confirm: Option<&[u8]>) {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     let now = world.now;
-    world.group.on_ack(id, now, &ack, (body, confirm), &mut world.fx);
+    world.group.on_ack(id, now, &ack, body, confirm, &mut world.fx);
 }
 
 #[test]

@@ -435,7 +435,7 @@ impl World {
         let ack = AckSubject::parse(reply.as_bytes()).unwrap();
         let (now, body) = (self.now, body.as_bytes());
         self.group
-            .on_ack(id, now, &ack, (body, Some(b"acked")), &mut self.fx);
+            .on_ack(id, now, &ack, body, Some(b"acked"), &mut self.fx);
         self.settle();
     }
 

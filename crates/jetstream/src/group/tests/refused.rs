@@ -118,7 +118,7 @@ fn refused_removals_are_repeated_when_there_is_space() {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     world
         .group
-        .on_ack(id, world.now, &ack, (b"+ACK", None), &mut world.fx);
+        .on_ack(id, world.now, &ack, b"+ACK", None, &mut world.fx);
     for index in [101, 102] {
         world.propose_as(index);
         world.refuse(index);

@@ -415,7 +415,7 @@ struct Progress {
     title: String,
     output: Output,
     messages: u64,
-    told: Instant,
+    reported_at: Instant,
 }
 
 impl Progress {
@@ -424,14 +424,14 @@ impl Progress {
             title,
             output,
             messages: 0,
-            told: Instant::now(),
+            reported_at: Instant::now(),
         }
     }
 
     fn add(&mut self, messages: usize) {
         self.messages += messages as u64;
-        if self.told.elapsed() >= PROGRESS_INTERVAL {
-            self.told = Instant::now();
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
             self.output.progress(format_args!(
                 "{}: {}",
                 self.title,

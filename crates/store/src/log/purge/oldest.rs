@@ -179,7 +179,7 @@ impl Removal<'_> {
             messages: self.done.messages.saturating_add(amount.messages),
             bytes: self.done.bytes.saturating_add(amount.bytes),
         };
-        let is_reported = self.removed.listens_to(seqs);
+        let is_reported = self.removed.wants_removals_in(seqs);
         if is_reported || total.covers(self.selection.amount) {
             listed.sort_unstable_by_key(|message| message.slot);
         }

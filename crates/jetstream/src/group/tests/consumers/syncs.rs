@@ -19,7 +19,7 @@ fn consume(world: &mut World, id: u32, confirm_to: Option<&[u8]>) {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     world
         .group
-        .on_ack(id, world.now, &ack, (b"+ACK", confirm_to), &mut world.fx);
+        .on_ack(id, world.now, &ack, b"+ACK", confirm_to, &mut world.fx);
 }
 
 /// Whether the entry that is due now is relaxed; `None` if none is due.
@@ -79,8 +79,10 @@ fn delivered_jobs(count: usize) -> (World, u32, Vec<String>) {
 /// Acknowledges a message. If that makes an entry due, appends it without reporting its commit.
 fn propose_ack(world: &mut World, id: u32, reply: &str, confirm_to: Option<&str>) -> Option<LogIndex> {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
-    let body = (b"+ACK".as_slice(), confirm_to.map(str::as_bytes));
-    world.group.on_ack(id, world.now, &ack, body, &mut world.fx);
+    let (body, reply) = (b"+ACK".as_slice(), confirm_to.map(str::as_bytes));
+    world
+        .group
+        .on_ack(id, world.now, &ack, body, reply, &mut world.fx);
     let proposal = world.group.take_proposal(world.now)?;
     Some(world.append(proposal))
 }
@@ -122,7 +124,7 @@ fn after_rejected_changes() -> (World, u32, String) {
     for index in indexes {
         world
             .group
-            .on_ack(id, world.now, &ack, (b"+ACK", Some(b"acked")), &mut world.fx);
+            .on_ack(id, world.now, &ack, b"+ACK", Some(b"acked"), &mut world.fx);
         let proposal = world.group.take_proposal(world.now).unwrap();
         world.group.proposed(index, proposal);
     }

@@ -169,8 +169,8 @@ impl Rig {
             _ => format!("other.{at}"),
         };
         let ack = AckSubject::parse(seen.reply.as_bytes()).unwrap();
-        let (now, body) = (self.now, (body.as_bytes(), Some(reply.as_bytes())));
-        self.group.on_ack(model.id, now, &ack, body, &mut self.fx);
+        let (now, body, reply) = (self.now, body.as_bytes(), Some(reply.as_bytes()));
+        self.group.on_ack(model.id, now, &ack, body, reply, &mut self.fx);
         self.settle();
     }
 

@@ -126,7 +126,7 @@ fn a_key_is_unlocked_only_by_the_commit_of_its_ack() {
     let ack = natterjack_jsapi::ack::AckSubject::parse(subject.as_bytes()).unwrap();
     world
         .group
-        .on_ack(id, world.now, &ack, (b"+ACK", None), &mut world.fx);
+        .on_ack(id, world.now, &ack, b"+ACK", None, &mut world.fx);
     while world.group.run(world.now, &mut world.fx, 1000) {}
     assert_eq!((world.unsent(id), world.fx.deliveries.len()), (0, 0));
     world.settle();

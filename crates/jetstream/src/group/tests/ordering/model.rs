@@ -241,7 +241,8 @@ impl Model {
                 ID,
                 now,
                 &AckSubject::parse(reply.as_bytes()).unwrap(),
-                (body.as_bytes(), None),
+                body.as_bytes(),
+                None,
                 fx,
             );
         }

@@ -138,7 +138,7 @@ impl Model {
         };
         let ack = AckSubject::parse(job.reply.as_bytes()).unwrap();
         match self.servers.serving() {
-            Some((group, fx, now)) => group.on_ack(ID, now, &ack, (body.as_bytes(), None), fx),
+            Some((group, fx, now)) => group.on_ack(ID, now, &ack, body.as_bytes(), None, fx),
             None => drop(self.failed.insert(job.seq)),
         }
     }

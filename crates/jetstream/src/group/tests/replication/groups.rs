@@ -262,10 +262,10 @@ impl World {
             seqs.push(ack.stream_seq);
             if let Some(at) = serving.filter(|_| acks(ack.stream_seq)) {
                 let (replica, confirm_to) = (&mut self.pair.replicas[at], format!("told.{}", ack.stream_seq));
-                let body = (b"+ACK".as_slice(), Some(confirm_to.as_bytes()));
+                let (body, reply) = (b"+ACK".as_slice(), Some(confirm_to.as_bytes()));
                 replica
                     .group
-                    .on_ack(ID, self.pair.now, &ack, body, &mut replica.fx);
+                    .on_ack(ID, self.pair.now, &ack, body, reply, &mut replica.fx);
             }
         }
         seqs

@@ -270,7 +270,7 @@ impl ReplicaPair {
                 let ack = AckSubject::parse(reply.as_bytes()).unwrap();
                 replica
                     .group
-                    .on_ack(id, now, &ack, (b"+ACK", None), &mut replica.fx);
+                    .on_ack(id, now, &ack, b"+ACK", None, &mut replica.fx);
                 self.acks += 1;
             }
         }

@@ -30,7 +30,7 @@ fn ack(pair: &mut ReplicaPair, reply: &str, confirm_to: &[u8]) {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     replica
         .group
-        .on_ack(id, now, &ack, (b"+ACK", Some(confirm_to)), &mut replica.fx);
+        .on_ack(id, now, &ack, b"+ACK", Some(confirm_to), &mut replica.fx);
 }
 
 /// Advances the time beyond the ack wait, also for the follower's clock.

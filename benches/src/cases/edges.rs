@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use natterjack_proto::ws::{Decoder, Dial, Event, Opcode, put_masked};
+use prost::encoding::encode_varint;
 
 use super::core::{delivered_len, fan_out_from, join};
 use super::{Batch, Clock, Load, batch_of, publishes};
@@ -146,20 +147,11 @@ fn framed(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The last seven bits of a length.
-fn low_bits(length: usize) -> u8 {
-    u8::try_from(length & 0x7f).unwrap_or(0)
-}
-
 /// A PUBLISH on `a/b`.
 fn publish(qos: u8, id: u16, size: usize) -> Vec<u8> {
-    let mut length = 5 + 2 * usize::from(qos.min(1)) + size;
+    let length = 5 + 2 * usize::from(qos.min(1)) + size;
     let mut packet = vec![0x30 | qos << 1];
-    while length > 127 {
-        packet.push(0x80 | low_bits(length));
-        length >>= 7;
-    }
-    packet.push(low_bits(length));
+    encode_varint(length as u64, &mut packet);
     packet.extend_from_slice(b"\0\x03a/b");
     if qos > 0 {
         packet.extend_from_slice(&id.to_be_bytes());

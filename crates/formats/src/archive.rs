@@ -11,6 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use minlz::Writer;
 
 use self::s2::Reader;
+use prost::encoding::encode_varint;
 
 pub mod s2;
 
@@ -63,14 +64,6 @@ impl std::fmt::Debug for Packer {
     }
 }
 
-fn put_uvarint(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(u8::try_from(n & 0x7f).unwrap_or(0) | 0x80);
-        n >>= 7;
-    }
-    out.push(u8::try_from(n).unwrap_or(0));
-}
-
 impl Default for Packer {
     fn default() -> Self {
         let mut packer = Self(Box::new(Writer::new(Vec::new())));
@@ -94,11 +87,11 @@ impl Packer {
     /// Adds an entry.
     pub fn add(&mut self, name: &[u8], ts_ns: i64, seq: u64, headers: &[u8], payload: &[u8]) {
         let mut head = Vec::with_capacity(name.len().saturating_add(32));
-        put_uvarint(&mut head, name.len() as u64);
-        put_uvarint(&mut head, ((ts_ns << 1) ^ (ts_ns >> 63)).cast_unsigned());
-        put_uvarint(&mut head, seq);
-        put_uvarint(&mut head, headers.len() as u64);
-        put_uvarint(&mut head, payload.len() as u64);
+        encode_varint(name.len() as u64, &mut head);
+        encode_varint(((ts_ns << 1) ^ (ts_ns >> 63)).cast_unsigned(), &mut head);
+        encode_varint(seq, &mut head);
+        encode_varint(headers.len() as u64, &mut head);
+        encode_varint(payload.len() as u64, &mut head);
         head.extend_from_slice(name);
         self.write(&head);
         self.write(headers);

@@ -13,6 +13,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint};
 
 use crate::batch::Batch;
 use crate::ids::Seq;
@@ -40,12 +41,12 @@ impl Packer {
 
     pub(crate) fn push_parts(&mut self, seq: Seq, ts_ns: i64, subject: &[u8], size: BodySize) {
         let gap = seq.0.wrapping_sub(self.last_seq).wrapping_sub(1);
-        put(&mut self.out, u64::from(size.0) << 1 | u64::from(gap != 0));
+        encode_varint(u64::from(size.0) << 1 | u64::from(gap != 0), &mut self.out);
         if gap != 0 {
-            put(&mut self.out, gap);
+            encode_varint(gap, &mut self.out);
         }
         let elapsed = ts_ns.wrapping_sub(self.last_ts_ns);
-        put(&mut self.out, (elapsed << 1 ^ elapsed >> 63).cast_unsigned());
+        encode_varint((elapsed << 1 ^ elapsed >> 63).cast_unsigned(), &mut self.out);
         (self.last_seq, self.last_ts_ns) = (seq.0, ts_ns);
         self.push_subject(subject);
         self.unpacked_bytes += record::stub_stride(subject.len());
@@ -53,12 +54,12 @@ impl Packer {
 
     fn push_subject(&mut self, subject: &[u8]) {
         if let Some(number) = self.numbers.get(subject) {
-            return put(&mut self.out, *number);
+            return encode_varint(*number, &mut self.out);
         }
         let pairs = subject.iter().zip(&self.newest_subject);
         let shared = pairs.take_while(|(a, b)| a == b).count();
         for n in [0, shared, subject.len() - shared] {
-            put(&mut self.out, n as u64);
+            encode_varint(n as u64, &mut self.out);
         }
         self.out.extend_from_slice(&subject[shared..]);
         subject.clone_into(&mut self.newest_subject);
@@ -202,24 +203,8 @@ pub(crate) fn each(mut listing: &[u8], mut visit: impl FnMut(Stub<'_>)) -> Optio
     Some(())
 }
 
-fn put(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(n.to_le_bytes()[0] | 0x80);
-        n >>= 7;
-    }
-    out.push(n.to_le_bytes()[0]);
-}
-
 fn take(input: &mut &[u8]) -> Option<u64> {
-    let mut n = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *input.split_off_first()?;
-        n |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(n);
-        }
-    }
-    None
+    decode_varint(input).ok()
 }
 
 fn take_len(input: &mut &[u8]) -> Option<usize> {
@@ -242,7 +227,7 @@ mod tests {
     #[test]
     fn listing_that_expands_too_far_is_refused() {
         let mut listing = vec![0, 0, 0, 0];
-        put(&mut listing, 60_000);
+        encode_varint(60_000, &mut listing);
         listing.extend([b'a'; 60_000]);
         assert_eq!(unpack(&listing).unwrap().len(), 1);
         listing.extend([0, 0, 1].repeat(UNPACKED_BYTES_MAX / 60_000));

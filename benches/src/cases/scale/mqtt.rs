@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use natterjack_launcher::free_ports;
+use prost::encoding::encode_varint;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
 use super::{POLL_INTERVAL, Run, float};
@@ -146,12 +147,7 @@ fn text(text: &str) -> Vec<u8> {
 
 fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
     let (body, mut out) = (parts.concat(), vec![first]);
-    let mut len = body.len();
-    while len > 127 {
-        out.push(0x80 | len.to_le_bytes()[0]);
-        len >>= 7;
-    }
-    out.push(len.to_le_bytes()[0]);
+    encode_varint(body.len() as u64, &mut out);
     [out, body].concat()
 }
 

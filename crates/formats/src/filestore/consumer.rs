@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::fields::{Fields, put_uvarint, put_varint};
+use prost::encoding::encode_varint;
+
+use super::fields::{Fields, put_varint};
 
 const MAGIC: u8 = 22;
 const VERSION: u8 = 2;
@@ -113,28 +115,28 @@ impl ConsumerState {
     pub fn write(&self) -> Vec<u8> {
         let mut out = vec![MAGIC, VERSION];
         for pair in [self.ack_floor, self.delivered] {
-            put_uvarint(&mut out, pair.consumer);
-            put_uvarint(&mut out, pair.stream);
+            encode_varint(pair.consumer, &mut out);
+            encode_varint(pair.stream, &mut out);
         }
-        put_uvarint(&mut out, self.pending.len() as u64);
+        encode_varint(self.pending.len() as u64, &mut out);
         let seconds = |delivery: &Delivery| delivery.ts_ns / SECOND_NS;
         if let Some(base) = self.pending.values().map(seconds).min() {
             put_varint(&mut out, base);
             for (seq, delivery) in &self.pending {
-                put_uvarint(&mut out, seq.saturating_sub(self.ack_floor.stream));
-                put_uvarint(
-                    &mut out,
+                encode_varint(seq.saturating_sub(self.ack_floor.stream), &mut out);
+                encode_varint(
                     delivery.consumer_seq.saturating_sub(self.ack_floor.consumer),
+                    &mut out,
                 );
                 put_varint(&mut out, base - seconds(delivery));
             }
         }
         // A message at `max_deliver` may lie below the ack floor, which this format cannot represent.
         let above = |(seq, _): &(&u64, &u64)| **seq > self.ack_floor.stream;
-        put_uvarint(&mut out, self.redelivered.iter().filter(above).count() as u64);
+        encode_varint(self.redelivered.iter().filter(above).count() as u64, &mut out);
         for (seq, count) in self.redelivered.iter().filter(above) {
-            put_uvarint(&mut out, seq - self.ack_floor.stream);
-            put_uvarint(&mut out, *count);
+            encode_varint(seq - self.ack_floor.stream, &mut out);
+            encode_varint(*count, &mut out);
         }
         out
     }

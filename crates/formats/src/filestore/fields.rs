@@ -1,5 +1,7 @@
 //! Bounds-checked little-endian integers and Go varints.
 
+use prost::encoding::{decode_varint, encode_varint};
+
 /// A cursor over the unread bytes.
 #[derive(Debug, Clone)]
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
@@ -30,19 +32,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn uvarint(&mut self) -> Option<u64> {
-        let mut n = 0u64;
-        for shift in (0..64).step_by(7) {
-            let [byte] = self.array()?;
-            let part = u64::from(byte & 0x7f);
-            if shift == 63 && part > 1 {
-                return None;
-            }
-            n |= part << shift;
-            if byte < 0x80 {
-                return Some(n);
-            }
-        }
-        None
+        decode_varint(&mut self.0).ok()
     }
 
     pub(super) fn varint(&mut self) -> Option<i64> {
@@ -51,16 +41,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-pub(super) fn put_uvarint(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(n.to_le_bytes()[0] | 0x80);
-        n >>= 7;
-    }
-    out.push(n.to_le_bytes()[0]);
-}
-
 pub(super) fn put_varint(out: &mut Vec<u8>, n: i64) {
-    put_uvarint(out, ((n << 1) ^ (n >> 63)).cast_unsigned());
+    encode_varint(((n << 1) ^ (n >> 63)).cast_unsigned(), out);
 }
 
 #[cfg(test)]
@@ -73,7 +55,7 @@ mod tests {
         #[test]
         fn numbers_are_read_back(a in any::<u64>(), b in any::<i64>()) {
             let mut out = Vec::new();
-            put_uvarint(&mut out, a);
+            encode_varint(a, &mut out);
             put_varint(&mut out, b);
             let mut fields = Fields(&out);
             prop_assert_eq!((fields.uvarint(), fields.varint(), fields.uvarint()), (Some(a), Some(b), None));

@@ -8,7 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::fields::{Fields, put_uvarint};
+use prost::encoding::encode_varint;
+
+use super::fields::Fields;
 
 const VERSION: u8 = 1;
 
@@ -36,7 +38,7 @@ fn text(fields: &mut Fields<'_>) -> Option<String> {
 }
 
 fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_uvarint(out, text.len() as u64);
+    encode_varint(text.len() as u64, out);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -62,7 +64,7 @@ impl SourcesState {
         out.extend_from_slice(&self.next_seq.to_le_bytes());
         for (name, at) in &self.positions {
             put_text(&mut out, name);
-            put_uvarint(&mut out, at.seq);
+            encode_varint(at.seq, &mut out);
             put_text(&mut out, &at.identity);
         }
         out

@@ -273,7 +273,7 @@ proptest! {
 fn compressed(records: &[u8]) -> Vec<u8> {
     let (body, sum) = records.split_last_chunk::<8>().unwrap();
     let mut file = b"cmp\x01".to_vec();
-    fields::put_uvarint(&mut file, records.len() as u64);
+    prost::encoding::encode_varint(records.len() as u64, &mut file);
     let mut packed = minlz::Writer::new(Vec::new());
     std::io::Write::write_all(&mut packed, body).unwrap();
     std::io::Write::flush(&mut packed).unwrap();
@@ -325,8 +325,11 @@ fn false_record_headers_take_linear_work() {
 /// An index file whose blocks each claim the sequences from 1 to `last_seq`, except for `removed`, which are below 2048.
 fn index_file(last_seq: u64, blocks: u64, removed: &[usize]) -> Vec<u8> {
     let mut file = vec![11, 4];
-    let put =
-        |file: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|n| fields::put_uvarint(file, *n));
+    let put = |file: &mut Vec<u8>, numbers: &[u64]| {
+        numbers
+            .iter()
+            .for_each(|n| prost::encoding::encode_varint(*n, file))
+    };
     put(&mut file, &[1, 1, 1, 0, last_seq, 0, 0, blocks]);
     for number in 1..=blocks {
         put(&mut file, &[number, 1, 1, 0, last_seq, 0, 1, 0, 0]);

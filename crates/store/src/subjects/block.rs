@@ -4,6 +4,8 @@
 
 use std::cmp::Ordering;
 
+use prost::encoding::{decode_varint, encode_varint};
+
 use super::SubjectState;
 use crate::ids::Seq;
 use crate::sorted::order::common_prefix_len;
@@ -38,27 +40,9 @@ pub(super) struct BlockWriter {
     pub(super) delta: i64,
 }
 
-/// Writes a number as a varint, seven bits a byte, the lowest first.
-pub(super) fn put_varint(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(u8::try_from(n & 0x7f).unwrap_or(0) | 0x80);
-        n >>= 7;
-    }
-    out.push(u8::try_from(n).unwrap_or(0));
-}
-
 /// Reads a varint and advances `bytes`.
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut n = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        n |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(n);
-        }
-    }
-    None
+    decode_varint(bytes).ok()
 }
 
 fn take_len(bytes: &mut &[u8]) -> Option<usize> {
@@ -81,24 +65,24 @@ impl BlockWriter {
         }
         self.entries += 1;
         let common = common_prefix_len(&self.last, text);
-        put_varint(&mut self.bytes, common as u64);
-        put_varint(&mut self.bytes, (text.len() - common) as u64);
+        encode_varint(common as u64, &mut self.bytes);
+        encode_varint((text.len() - common) as u64, &mut self.bytes);
         self.bytes.extend_from_slice(&text[common..]);
         self.last.truncate(common);
         self.last.extend_from_slice(&text[common..]);
         let state = &entry.state;
         let has_history = state.count > 0 && !history.is_empty();
         let bits = u64::from(has_history) << 1 | u64::from(state.last_stale);
-        put_varint(&mut self.bytes, state.count << 2 | bits);
+        encode_varint(state.count << 2 | bits, &mut self.bytes);
         if state.count > 0 {
-            put_varint(&mut self.bytes, state.last.0);
-            put_varint(&mut self.bytes, state.last.0.wrapping_sub(state.first_bound.0));
+            encode_varint(state.last.0, &mut self.bytes);
+            encode_varint(state.last.0.wrapping_sub(state.first_bound.0), &mut self.bytes);
         }
         if has_history {
-            put_varint(&mut self.bytes, history.len() as u64);
+            encode_varint(history.len() as u64, &mut self.bytes);
             self.bytes.extend_from_slice(history);
         }
-        put_varint(&mut self.bytes, entry.below);
+        encode_varint(entry.below, &mut self.bytes);
         self.delta += entry.delta();
     }
 

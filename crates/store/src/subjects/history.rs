@@ -5,7 +5,9 @@
 
 use std::hash::BuildHasher;
 
-use super::block::{put_varint, take_varint};
+use prost::encoding::encode_varint;
+
+use super::block::take_varint;
 use super::{Damaged, SubjectState, Subjects};
 use crate::ids::Seq;
 
@@ -29,7 +31,7 @@ fn encode(list: impl Iterator<Item = u64>, out: &mut Vec<u8>) {
     out.clear();
     let mut last = 0;
     for seq in list {
-        put_varint(out, seq.wrapping_sub(last));
+        encode_varint(seq.wrapping_sub(last), out);
         last = seq;
     }
 }
@@ -41,7 +43,7 @@ fn push(history: &mut Vec<u8>, count: u64, seq: u64) {
         (known, last) = (known + 1, before);
     }
     if known == count && count < MESSAGES_MAX && last < seq {
-        put_varint(history, seq - last);
+        encode_varint(seq - last, history);
     } else {
         history.clear();
     }

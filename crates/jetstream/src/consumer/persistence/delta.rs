@@ -1,6 +1,8 @@
 //! Compact encoding of consumer state changes. The serving server logs them; followers and recovery replay them.
 //! Decoding stops at an unknown opcode.
 
+use prost::encoding::{decode_varint, encode_varint};
+
 /// One change of a consumer's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change<'a> {
@@ -65,25 +67,8 @@ pub(crate) enum Change<'a> {
     Copied { sseq: u64 },
 }
 
-fn put(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(n.to_le_bytes()[0] | 0x80);
-        n >>= 7;
-    }
-    out.push(n.to_le_bytes()[0]);
-}
-
 fn take(bytes: &mut &[u8]) -> Option<u64> {
-    let (mut n, mut shift) = (0u64, 0);
-    loop {
-        let (first, rest) = bytes.split_first()?;
-        *bytes = rest;
-        n |= u64::from(first & 0x7f).checked_shl(shift)?;
-        if first & 0x80 == 0 {
-            return Some(n);
-        }
-        shift = shift.saturating_add(7);
-    }
+    decode_varint(bytes).ok()
 }
 
 impl Change<'_> {
@@ -128,7 +113,7 @@ impl Change<'_> {
         };
         out.push(op);
         for field in &fields[..fields_of(op)] {
-            put(out, *field);
+            encode_varint(*field, out);
         }
         if let Self::OpenTail { pattern: text, .. }
         | Self::DeadLetter { term: Some(text), .. }

@@ -4,9 +4,10 @@ use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::json::JsonError;
 use natterjack_jsapi::stream::{Retention, StreamInfo};
 use natterjack_subject::{is_subset, matches};
+use natterjack_text::{plural, thousands};
 use serde_json::Value;
 
-use crate::impact::{Count, Impact, plural};
+use crate::impact::{Count, Impact};
 use crate::interest::{self, filters};
 use crate::queries::{self, Api, parse};
 use crate::stream::lowered;
@@ -94,7 +95,7 @@ pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
         "",
         format!(
             "discards its position, with {} left to process",
-            plural(backlog, "message")
+            plural(thousands(backlog), "message")
         ),
     );
     match queries::stream(api, &consumer.stream_name).await {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use natterjack_text::{plural, thousands};
+
 use serde_json::{Value, json};
 
 /// A number of messages, and how well it is known.
@@ -55,7 +57,7 @@ impl fmt::Display for Count {
         if !matches!(self, Self::Exactly(_)) {
             write!(f, "{} ", self.precision())?;
         }
-        f.write_str(&plural(self.number(), "message"))
+        f.write_str(&plural(thousands(self.number()), "message"))
     }
 }
 
@@ -142,23 +144,4 @@ impl fmt::Display for Impact {
         let texts: Vec<&str> = self.effects.iter().map(|effect| effect.text.as_str()).collect();
         f.write_str(&texts.join("; "))
     }
-}
-
-/// Formats a number with thousands separators.
-#[must_use]
-pub fn thousands(number: u128) -> String {
-    let digits = number.to_string();
-    let mut grouped = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            grouped.push(',');
-        }
-        grouped.push(digit);
-    }
-    grouped
-}
-
-pub(crate) fn plural(number: u64, noun: &str) -> String {
-    let ending = if number == 1 { "" } else { "s" };
-    format!("{} {noun}{ending}", thousands(number.into()))
 }

@@ -23,6 +23,6 @@ mod tests;
 mod tier;
 
 pub use differences::{Difference, differences, strip_server_metadata, with_kept_settings};
-pub use impact::{Count, Effect, Impact, thousands};
+pub use impact::{Count, Effect, Impact};
 pub use natterjack_jsapi::json::JsonError;
 pub use queries::Api;

@@ -4,9 +4,10 @@ use natterjack_jsapi::json::JsonError;
 use natterjack_jsapi::request::Purge;
 use natterjack_jsapi::stream::{Discard, Retention, StreamConfig, StreamInfo, StreamSource};
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_text::{plural, thousands};
 use serde_json::Value;
 
-use crate::impact::{Count, Impact, plural, thousands};
+use crate::impact::{Count, Impact};
 use crate::queries::{self, Api, parse};
 use crate::{interest, tier};
 
@@ -43,7 +44,7 @@ pub async fn edit(api: &impl Api, info: &Value, new: &Value) -> Result<Impact, J
         add_expiring(api, &stream, &new, &mut impact).await;
     }
     add_work_queues(api, old, &new, &mut impact).await;
-    let of = format!("its {}", plural(stored, "message"));
+    let of = format!("its {}", plural(thousands(stored), "message"));
     impact.add_replicas(old.num_replicas, new.num_replicas, &of);
     add_irreversible(old, &new, &mut impact);
     tier::add_edit(api, old, &new, &mut impact).await;
@@ -113,11 +114,7 @@ fn beyond_capacity(stream: &StreamInfo, new: &StreamConfig) -> Vec<(&'static str
         let excess = state.bytes - limit;
         let count = Count::between(1, excess.div_ceil(MESSAGE_BYTES_MIN).min(state.messages));
         let estimate = (u128::from(excess) * u128::from(state.messages)).div_ceil(state.bytes.into());
-        let (excess, stored, estimate) = (
-            thousands(excess.into()),
-            thousands(state.bytes.into()),
-            thousands(estimate),
-        );
+        let (excess, stored, estimate) = (thousands(excess), thousands(state.bytes), thousands(estimate));
         let which = format!(
             "beyond the size limit: the oldest {excess} of {stored} bytes, which is {estimate} if all messages have the same size"
         );
@@ -282,7 +279,7 @@ pub async fn purge(api: &impl Api, info: &Value, request: &Value) -> Result<Impa
         Count::AtMost(number) => Count::AtMost(number.saturating_sub(request.keep)),
     };
     let mut impact = Impact::default();
-    impact.add_deletion("", count, stored, &format!("of {}", thousands(stored.into())));
+    impact.add_deletion("", count, stored, &format!("of {}", thousands(stored)));
     Ok(impact)
 }
 
@@ -296,7 +293,7 @@ pub async fn delete(api: &impl Api, info: &Value) -> Result<Impact, JsonError> {
         deleted: Count::Exactly(state.messages),
         effects: Vec::new(),
     };
-    let consumers = plural(state.consumer_count, "consumer");
+    let consumers = plural(thousands(state.consumer_count), "consumer");
     impact.add("", format!("deletes {} and {consumers}", impact.deleted));
     tier::add_deletion(api, &config, &mut impact).await;
     Ok(impact)

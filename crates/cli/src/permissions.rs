@@ -7,7 +7,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-use natterjack_jsapi::json::quoted;
+use natterjack_text::go::quote;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -66,7 +66,7 @@ pub(crate) async fn publishing<T>(subject: &str, request: impl Future<Output = T
     {
         let mut requests = REQUESTS.lock();
         requests.retain(|(_, sender)| !sender.is_closed());
-        requests.push((quoted(subject), sender));
+        requests.push((quote(subject), sender));
     }
     tokio::select! {
         result = request => Ok(result),

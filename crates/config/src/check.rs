@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use natterjack_jsapi::Nanos;
-use natterjack_jsapi::json::quoted;
 use natterjack_subject::is_valid_subject;
+use natterjack_text::go::quote;
 
 use crate::options::Options;
 use crate::topology::cluster::{Cluster, Compression};
@@ -36,7 +36,7 @@ pub(crate) fn address_error(text: &str) -> Option<&'static str> {
 fn check_domain(name: &str) -> Result<(), StartError> {
     let derived = format!("$JS.{name}.API.>");
     if !name.is_empty() && !is_valid_subject(derived.as_bytes()) {
-        let derived = quoted(derived);
+        let derived = quote(derived);
         let text = format!("invalid domain name: derived {derived} is not a valid subject");
         return Err(StartError(text));
     }
@@ -57,13 +57,13 @@ fn check_default_domains(options: &Options, has_operators: bool) -> Result<(), S
             if has_operators {
                 continue;
             }
-            let name = quoted(name);
+            let name = quote(name);
             return fail(format!(
                 "in non operator mode, `default_js_domain` references non existing account {name}"
             ));
         };
         if account.jetstream.is_some() && !domain.is_empty() {
-            let name = quoted(name);
+            let name = quote(name);
             return fail(format!(
                 "default_js_domain contains account name {name} with enabled JetStream"
             ));
@@ -75,11 +75,11 @@ fn check_default_domains(options: &Options, has_operators: bool) -> Result<(), S
     };
     for (name, domain) in domains {
         if name == system {
-            let name = quoted(name);
+            let name = quote(name);
             return fail(format!("system account {name} can not be in default_js_domain"));
         }
         if !domain.is_empty() && !is_valid_subject(format!("$JS.{domain}.API.>").as_bytes()) {
-            let (name, domain) = (quoted(name), quoted(domain));
+            let (name, domain) = (quote(name), quote(domain));
             return fail(format!(
                 "default_js_domain contains account {name} with invalid domain name {domain}"
             ));
@@ -99,7 +99,7 @@ pub(crate) fn check_no_auth_user(options: &Options, name: &str) -> Result<(), St
     } else {
         return Ok(());
     };
-    Err(StartError(format!("no_auth_user: {} {reason}", quoted(name))))
+    Err(StartError(format!("no_auth_user: {} {reason}", quote(name))))
 }
 
 /// Checks that every user can log in, and that the `no_auth_user` and the system account exist.

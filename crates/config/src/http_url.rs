@@ -1,6 +1,6 @@
 //! The URL of an HTTP server that this server queries: an account server or an OCSP responder.
 
-use natterjack_jsapi::json::quoted;
+use natterjack_text::go::quote;
 
 use crate::options::Secret;
 use crate::topology::cluster::{RouteUrl, address};
@@ -72,7 +72,7 @@ impl HttpUrl {
     #[must_use]
     pub fn redacted(&self, key: &str) -> String {
         let scheme = if self.tls { "https" } else { "http" };
-        quoted(format!("{scheme}://{}{}{key}", self.address(), self.path))
+        quote(format!("{scheme}://{}{}{key}", self.address(), self.path))
     }
 }
 

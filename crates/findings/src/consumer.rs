@@ -3,9 +3,10 @@
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
+use natterjack_text::plural;
 use serde::{Deserialize, Serialize};
 
-use crate::{Occurrences, Problem, collect, is_for_mqtt, plural, rules, since};
+use crate::{Occurrences, Problem, collect, is_for_mqtt, rules, since};
 
 /// A consumer counts as stalled once a message has waited this long.
 const STALLED_AFTER: Nanos = Nanos::from_secs(5);

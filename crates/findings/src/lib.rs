@@ -93,10 +93,6 @@ fn since(time: GoTime, now: GoTime) -> Nanos {
     }
 }
 
-fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Whether `stream` is one of the server's streams for MQTT sessions, whose clients are often offline.
 fn is_for_mqtt(stream: &str) -> bool {
     stream.starts_with("$MQTT_")

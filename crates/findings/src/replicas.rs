@@ -2,8 +2,9 @@
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::cluster::{ClusterInfo, PeerInfo};
+use natterjack_text::plural;
 
-use crate::{Problem, collect, plural, rules};
+use crate::{Problem, collect, rules};
 
 /// A replica counts as down once it has not responded to its leader for this long. nats-server sets `offline` only
 /// minutes after a crash.

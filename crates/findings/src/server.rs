@@ -1,10 +1,11 @@
 //! The rules for one server.
 
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_text::plural;
 use serde_json::Value;
 
 use crate::capacity::{self, shortage};
-use crate::{Problem, collect, plural, rules, since};
+use crate::{Problem, collect, rules, since};
 
 const DAY: Nanos = Nanos::from_secs(86_400);
 /// How long before its expiry a certificate is reported. Let's Encrypt and cert-manager renew one of 90 days much earlier.

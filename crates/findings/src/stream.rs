@@ -2,10 +2,11 @@
 
 use natterjack_jsapi::stream::{Discard, Retention, SourceInfo, StreamConfig, StreamState};
 use natterjack_jsapi::{ApiError, GoTime, Nanos, errors};
+use natterjack_text::plural;
 use serde::{Deserialize, Serialize};
 
 use crate::capacity::Usage;
-use crate::{Occurrences, Problem, collect, is_for_mqtt, plural, rules, since};
+use crate::{Occurrences, Problem, collect, is_for_mqtt, rules, since};
 
 const MINUTE: Nanos = Nanos::from_secs(60);
 const DAY: Nanos = Nanos::from_secs(86_400);

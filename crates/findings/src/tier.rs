@@ -2,8 +2,9 @@
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::extensions::tier::{FAILING, FENCED, TierStatus};
+use natterjack_text::plural;
 
-use crate::{Problem, collect, plural, rules};
+use crate::{Problem, collect, rules};
 
 /// Time allowed for one round of saving. A stream is overdue after twice its `upload_interval`, plus this.
 const ROUND: Nanos = Nanos::from_secs(15);

@@ -1,6 +1,7 @@
 //! Times and durations, formatted and parsed as in Go.
 
-use crate::json::quoted_time;
+use natterjack_text::go::quote_time;
+
 use crate::json::write::text;
 use crate::json::{Decoding, GoJson, Json};
 
@@ -92,13 +93,13 @@ impl Parser<'_> {
         let layout = "2006-01-02T15:04:05Z07:00";
         format!(
             "parsing time {} as {layout:?}: cannot parse {} as {what:?}",
-            quoted_time(self.value),
-            quoted_time(self.rest)
+            quote_time(self.value),
+            quote_time(self.rest)
         )
     }
 
     fn range_error(&self, what: &str) -> String {
-        format!("parsing time {}: {what} out of range", quoted_time(self.value))
+        format!("parsing time {}: {what} out of range", quote_time(self.value))
     }
 
     fn number(&mut self, digits: usize, what: &str) -> Result<i64, String> {
@@ -137,8 +138,8 @@ impl Parser<'_> {
         if !self.rest.is_empty() {
             return Err(format!(
                 "parsing time {}: extra text: {}",
-                quoted_time(self.value),
-                quoted_time(self.rest)
+                quote_time(self.value),
+                quote_time(self.rest)
             ));
         }
         if !(1..=12).contains(&month) {
@@ -267,7 +268,7 @@ fn split_digits(text: &str) -> (&str, &str) {
 }
 
 fn parse_duration(value: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {}", quoted_time(value));
+    let invalid = || format!("time: invalid duration {}", quote_time(value));
     let (negative, mut rest) = match value.as_bytes().first() {
         Some(b'-') => (true, &value[1..]),
         Some(b'+') => (false, &value[1..]),
@@ -291,7 +292,7 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             .take_while(|b| !b.is_ascii_digit() && *b != b'.')
             .count();
         let (unit, tail) = tail.split_at(unit_len);
-        let quoted = || quoted_time(value);
+        let quoted = || quote_time(value);
         let scale: i128 = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
@@ -303,7 +304,7 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             _ => {
                 return Err(format!(
                     "time: unknown unit {} in duration {}",
-                    quoted_time(unit),
+                    quote_time(unit),
                     quoted()
                 ));
             }

@@ -2,7 +2,7 @@
 //!
 //! The texts were recorded from nats-server 2.15.1.
 
-use crate::quote::quote;
+use natterjack_text::go::quote;
 
 /// An `-ERR` with nats-server's text.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -37,7 +37,6 @@ pub mod leaf;
 pub mod limits;
 pub mod parse;
 pub mod proxy_protocol;
-pub mod quote;
 pub mod route;
 pub mod sender;
 pub mod ws;

@@ -1,9 +1,13 @@
 //! The text of users: decodes their files, escapes it for terminals and logs, and parses their [`units`].
 
+pub mod go;
+mod numbers;
 pub mod units;
 
 use std::borrow::Cow;
 use std::fmt::Display;
+
+pub use numbers::{plural, thousands};
 
 /// The bytes of a file are not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -12,7 +12,7 @@ const ANY: &str = "any";
 const EDGES: &[(&str, &[&str])] = &[
     ("crates/text", &[]),
     ("crates/files", &["text"]),
-    ("crates/proto", &[]),
+    ("crates/proto", &["text"]),
     ("crates/subject", &[]),
     ("crates/conf", &["text"]),
     ("crates/tls", &[]),
@@ -25,16 +25,18 @@ const EDGES: &[(&str, &[&str])] = &[
         &["config", "jsapi", "mqtt", "proto", "subject"],
     ),
     ("crates/ordering", &["jsapi", "store", "subject"]),
-    ("crates/changes", &["jsapi", "subject"]),
+    ("crates/changes", &["text", "jsapi", "subject"]),
     ("crates/grants", &["auth", "jsapi", "subject"]),
     ("crates/cron", &["jsapi"]),
-    ("crates/findings", &["jsapi"]),
+    ("crates/findings", &["text", "jsapi"]),
     ("crates/formats", &["jsapi"]),
     ("crates/tier", &["jsapi", "store"]),
     ("crates/bucket", &["files", "config", "store", "tier", "tls"]),
     (
         "crates/jetstream",
-        &["cron", "formats", "jsapi", "ordering", "store", "subject", "tier"],
+        &[
+            "text", "cron", "formats", "jsapi", "ordering", "store", "subject", "tier",
+        ],
     ),
     (
         "crates/config",
@@ -60,7 +62,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/broker",
         &[
-            "files", "net", "proto", "subject", "jsapi", "auth", "grants", "mqtt", "config",
+            "text", "files", "net", "proto", "subject", "jsapi", "auth", "grants", "mqtt", "config",
         ],
     ),
     (
@@ -72,6 +74,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/mqtt-server",
         &[
+            "text",
             "frontend",
             "broker",
             "net",
@@ -93,6 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/jetstream-server",
         &[
+            "text",
             "files",
             "bucket",
             "tier",

@@ -3,8 +3,8 @@
 
 use natterjack_auth::jwt::Admission;
 use natterjack_auth::oidc::looks_like_token;
-use natterjack_proto::quote::quote;
 use natterjack_proto::{ClientOp, Connect, ParseError, Publish, ServerError};
+use natterjack_text::go::quote;
 
 use crate::conn::ConnState;
 

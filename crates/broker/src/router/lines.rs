@@ -2,9 +2,9 @@
 //! differently or reject. A link serves all accounts, so such a line must not reach it, whoever made its subject.
 
 use natterjack_net::log;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{self, RouteParser, Sender};
 use natterjack_subject::routable::is_argument;
+use natterjack_text::go::quote;
 
 use crate::conn::Conn;
 

@@ -4,12 +4,13 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_text::is_unprintable;
+pub(crate) use natterjack_text::plural;
 
 use crate::input::values::to_f64;
 
 /// Formats an integer with thousands separators.
 pub(crate) fn count(number: i128) -> String {
-    let grouped = natterjack_changes::thousands(number.unsigned_abs());
+    let grouped = natterjack_text::thousands(number.unsigned_abs());
     if number < 0 {
         format!("-{grouped}")
     } else {
@@ -103,16 +104,6 @@ pub(crate) fn payload(bytes: &[u8]) -> String {
     }
 }
 
-/// Formats `count` with the singular `noun` or its plural.
-pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    match noun.strip_suffix('y') {
-        _ if count == "1" => format!("1 {noun}"),
-        Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{count} {stem}ies"),
-        _ => format!("{count} {noun}s"),
-    }
-}
-
 /// Lists the first few of `names`, and how many more there are.
 pub(crate) fn first_few<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const SHOWN: usize = 5;
@@ -128,17 +119,6 @@ pub(crate) fn first_few<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn nouns_agree_with_their_count() {
-        let texts = [
-            plural(0, "key"),
-            plural(1, "entry"),
-            plural(2, "entry"),
-            plural(1.0, "peer"),
-        ];
-        assert_eq!(texts, ["0 keys", "1 entry", "2 entries", "1 peer"]);
-    }
 
     #[test]
     fn formats_match_the_nats_cli() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use natterjack_auth::jwt::callout::Callout;
 use natterjack_auth::{GLOBAL_ACCOUNT, nkey};
 use natterjack_conf::{Kind, Value};
-use natterjack_jsapi::json::quoted;
+use natterjack_text::go::quote;
 
 use crate::loader::walk::Diagnostics;
 use crate::options::Options;
@@ -38,7 +38,7 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &Options, f: &mut Di
         .iter()
         .flat_map(|callout| &callout.allowed_accounts);
     for name in allowed.filter(|name| !accounts.iter().any(|account| account.name == **name)) {
-        let name = quoted(name);
+        let name = quote(name);
         // nats-server reports no position here.
         f.errors.push(format!(
             "auth_callout allowed account {name} not found in configured accounts"
@@ -84,7 +84,7 @@ pub(crate) fn trusted(value: &Value, f: &mut Diagnostics) -> Vec<String> {
             match name.to_lowercase().as_str() {
                 "key" | "public_key" => match f.text(value) {
                     Some(key) if !nkey::is_public(&key) => {
-                        f.error(value, format!("invalid proxy key {}", quoted(&key)));
+                        f.error(value, format!("invalid proxy key {}", quote(&key)));
                     }
                     key => keys.extend(key),
                 },

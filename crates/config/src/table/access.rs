@@ -284,7 +284,7 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
 fn public_key(_: &str, value: &Value, _: &mut Account, f: &mut Diagnostics) {
     let key = value.as_text().unwrap_or_default();
     if !nkey::is_account(key) {
-        let quoted_key = natterjack_jsapi::json::quoted(key);
+        let quoted_key = natterjack_text::go::quote(key);
         f.error(
             value,
             format!("Not a valid public nkey for an account: {quoted_key}"),

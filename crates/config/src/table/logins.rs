@@ -4,7 +4,7 @@ use natterjack_auth::jwt::callout::Callout;
 use natterjack_auth::nkey;
 use natterjack_auth::proxy::Proxies;
 use natterjack_conf::Value;
-use natterjack_jsapi::json::quoted;
+use natterjack_text::go::quote;
 
 use super::access::Draft;
 use super::{Key, Reload, Section};
@@ -17,7 +17,7 @@ fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Diagnostic
     if is_valid(&key) {
         return Some(key);
     }
-    f.error(value, format!("Expected callout {what}, got {}", quoted(&key)));
+    f.error(value, format!("Expected callout {what}, got {}", quote(&key)));
     None
 }
 

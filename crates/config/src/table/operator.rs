@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use natterjack_auth::jwt::{AccountClaims, UserClaims, decode};
 use natterjack_auth::nkey;
 use natterjack_conf::{Kind, Value};
-use natterjack_jsapi::json::quoted;
+use natterjack_text::go::quote;
 
 use super::{Key, Reload, Section, positive, set};
 use crate::http_url::HttpUrl;
@@ -141,7 +141,7 @@ fn resolver(value: &Value, f: &mut Diagnostics) -> Option<Resolver> {
                     value,
                     format!(
                         "error parsing account resolver url [{}]",
-                        quoted(crate::redact_url(url, "xxxxx"))
+                        quote(crate::redact_url(url, "xxxxx"))
                     ),
                 );
             }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::stream::Storage as ApiStorage;
-use natterjack_net::format::format_count;
 use natterjack_net::panics::catch;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_raft::Solo;
 use natterjack_store::{LogIndex, MsgStore, Seq, Storage, StreamOptions};
+use natterjack_text::thousands;
 
 use super::JetStream;
 use crate::account::{JsAccount, limits};
@@ -42,7 +42,7 @@ impl JetStream {
         let started_at = std::time::Instant::now();
         let (stream, task) = catch(|| self.open_stream(account, assignment))
             .unwrap_or_else(|cause| self.stand_in(account, assignment, cause))?;
-        let messages = format_count(stream.state.lock().messages);
+        let messages = thousands(stream.state.lock().messages);
         let elapsed_ms = started_at.elapsed().as_millis();
         tracing::info!(
             "  Restored {messages} messages for stream '{account_name} > {name}' in {elapsed_ms}ms"

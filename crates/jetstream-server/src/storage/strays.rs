@@ -9,10 +9,10 @@ use std::sync::Arc;
 use natterjack_jetstream::StreamGroup;
 use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
-use natterjack_net::format::format_count;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_store::{GroupId, Stray};
 use natterjack_subject::collides;
+use natterjack_text::thousands;
 use tokio::task::spawn_blocking;
 
 use super::error::StorageError;
@@ -130,7 +130,7 @@ impl JetStream {
         let opened = self.store.adopt_stream(stray, &stream_options(Storage::File));
         let (log, store) = opened?;
         let (stream, task) = self.replay_stream(&account, &assignment, log, store);
-        let messages = format_count(stream.state.lock().messages);
+        let messages = thousands(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
         if let Err(error) = self.catalog.change_blocking(Change::Create(Box::new(assignment))) {
             // The stream works anyway, and the next start adopts it again.

@@ -10,7 +10,7 @@ use natterjack_jetstream::{Incoming, Verdict};
 use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_net::mailbox::ByteReservation;
 use natterjack_proto::Headers;
-use natterjack_proto::quote::quote;
+use natterjack_text::go::quote;
 
 use super::Stream;
 use super::task::StreamContext;

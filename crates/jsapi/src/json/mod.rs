@@ -5,15 +5,12 @@
 
 mod macros;
 pub mod parse;
-mod quote;
 mod token;
 mod types;
 pub mod write;
 
 pub(crate) use macros::{go_enum, go_struct};
 pub use parse::Json;
-pub use quote::quoted;
-pub(crate) use quote::quoted_time;
 pub use types::Base64;
 
 use std::fmt::Display;
@@ -121,7 +118,10 @@ impl Decoding {
 
     fn unknown_field(&mut self, name: &str) {
         if self.strict {
-            self.custom(format!("json: unknown field {}", quoted(name)));
+            self.custom(format!(
+                "json: unknown field {}",
+                natterjack_text::go::quote(name)
+            ));
         } else {
             self.unknown.push(name.to_owned());
         }

@@ -3,7 +3,8 @@
 
 use std::borrow::Cow;
 
-use super::quote::quoted;
+use natterjack_text::go::quote;
+
 use super::token::{Reader, eof};
 use super::{DEPTH_MAX, JsonError, NESTING_MAX};
 
@@ -62,7 +63,7 @@ impl Json<'_> {
 
 /// nats-server's error for a value that matches no variant of an enum.
 pub(crate) fn cannot_unmarshal(json: &Json<'_>) -> String {
-    format!("can not unmarshal {}", quoted(json.raw()))
+    format!("can not unmarshal {}", quote(json.raw()))
 }
 
 /// Parses one value. It may be followed by white space or further values, which are validated and dropped.

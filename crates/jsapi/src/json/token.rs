@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
+use natterjack_text::go::quote_first;
+
 use super::parse::Json;
-use super::quote::quoted_first;
 use super::{JsonError, TEXT_BYTES_MAX};
 
 /// The input and the current position.
@@ -36,7 +37,7 @@ impl<'a> Reader<'a> {
         if rest.is_empty() {
             return eof();
         }
-        let (excerpt, length) = quoted_first(rest);
+        let (excerpt, length) = quote_first(rest);
         let offset = self.at + length;
         JsonError(format!("invalid character {excerpt} {place} at offset {offset}"))
     }

@@ -16,9 +16,9 @@ use natterjack_mqtt::{Connect, Packet, PacketError, Refused, Step, packet};
 use natterjack_mqtt_session::host::{Backend as _, FailureKind};
 use natterjack_mqtt_session::record::hash;
 use natterjack_mqtt_session::{End, Session};
+use natterjack_text::go::quote;
 
 use natterjack_net::timer::Timer;
-use natterjack_proto::quote::quote;
 use natterjack_subject::names::nuid;
 use tokio::io::Interest;
 

@@ -19,7 +19,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::{Presentation, SyslogAddress};
-use natterjack_proto::quote::quote;
+use natterjack_text::go::quote;
 use natterjack_text::{printable, printable_json, printable_lines};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};

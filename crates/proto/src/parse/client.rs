@@ -1,10 +1,11 @@
 //! Parses the operations that a client sends. Rules and error texts match the observed behaviour of nats-server's
 //! `client.parse`.
 
+use natterjack_text::go::quote;
+
 use super::args::{self, Line, Raw};
 use super::{ParseError, Step, unknown};
 use crate::limits::{BARE_LINE_BYTES_MAX, CONTROL_LINE_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use crate::quote::quote;
 
 /// One operation a client sent, borrowed from the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -88,6 +88,6 @@ pub(crate) fn unknown<Op>(input: &[u8], at: usize) -> Step<Op> {
     let excerpt = input.get(at..end).unwrap_or_default();
     Step::Fail(ParseError::UnknownOperation {
         at,
-        proto: crate::quote::quote(excerpt),
+        proto: natterjack_text::go::quote(excerpt),
     })
 }

@@ -1,9 +1,10 @@
 //! Parses the operations that a server sends, for clients. Only as strict as a client needs, but enforces the size
 //! limit.
 
+use natterjack_text::go::quote;
+
 use super::args::{self, Line, Raw};
 use super::{ParseError, Step, unknown};
-use crate::quote::quote;
 
 /// One operation a server sent, borrowed from the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

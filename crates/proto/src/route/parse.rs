@@ -1,9 +1,10 @@
 //! Parses the operations that servers exchange on routes, gateways and leaf connections. Stateless, and borrows from
 //! the input.
 
+use natterjack_text::go::quote;
+
 use crate::limits::{BARE_LINE_BYTES_MAX, CONTROL_LINE_BYTES_MAX};
 use crate::parse::{ParseError, Step};
-use crate::quote::quote;
 
 /// How much longer control lines of servers may be than those of clients: they carry an account and many queue groups.
 const LINE_FACTOR: usize = 16;

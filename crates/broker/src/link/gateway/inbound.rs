@@ -19,8 +19,8 @@ use natterjack_net::clock;
 use natterjack_net::listen::{Incoming, Listener};
 use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::encode;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
+use natterjack_text::go::quote;
 use tokio::net::TcpStream;
 
 use super::{Gateways, Inbound, channel};

@@ -29,8 +29,8 @@ use natterjack_config::link::WritePolicy;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_net::listen;
 use natterjack_net::tls::GatewayTls;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, RouteInfo};
+use natterjack_text::go::quote;
 use parking_lot::{Mutex, RwLock};
 
 use crate::account::Account;

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_net::clock;
 use natterjack_proto::encode;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, Interest, RouteConnect, RouteInfo, RouteOp};
+use natterjack_text::go::quote;
 use tokio::net::TcpStream;
 
 use super::Gateways;

@@ -22,7 +22,7 @@ use natterjack_net::socket::io::Io;
 use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::Connect;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
-use natterjack_proto::quote::quote;
+use natterjack_text::go::quote;
 use tokio::time::timeout;
 
 use super::errors::SAME_CLUSTER;

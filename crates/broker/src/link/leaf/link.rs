@@ -9,9 +9,9 @@ use natterjack_config::link::RttThresholds;
 use natterjack_jsapi::extensions::dead_letter::is_dead_letter;
 use natterjack_net::log;
 use natterjack_net::socket::write::Queued;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::Sender;
 use natterjack_proto::sender;
+use natterjack_text::go::quote;
 use parking_lot::Mutex;
 
 use super::rules::Rules;

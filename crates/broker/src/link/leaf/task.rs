@@ -13,9 +13,9 @@ use natterjack_jsapi::extensions::dead_letter::is_dead_letter;
 use natterjack_jsapi::subjects::is_api_request;
 use natterjack_net::socket::io::Io;
 use natterjack_proto::leaf::LeafInfo;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp, Scope};
 use natterjack_proto::{encode, sender};
+use natterjack_text::go::quote;
 
 use super::errors::{log_error, loop_detected, reconnect_delay_for};
 use super::link::{Leaf, LeafSub};

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use natterjack_auth::Permissions;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_proto::encode;
-use natterjack_proto::quote::quote;
 use natterjack_proto::route::{RouteConnect, RouteInfo, Scope};
+use natterjack_text::go::quote;
 
 use super::dial;
 use super::link::Route;

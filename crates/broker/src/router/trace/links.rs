@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_auth::access;
-use natterjack_proto::quote::quote;
+use natterjack_text::go::quote;
 
 use super::request::{HOP, destinations};
 use super::{Action, Ingress, Rewritten, Trace, Undelivered};

@@ -16,7 +16,7 @@ mod request;
 use std::sync::Arc;
 
 use natterjack_auth::access::{self, Party, decide};
-use natterjack_proto::quote::quote;
+use natterjack_text::go::quote;
 
 use super::dispatcher::Dispatcher;
 use super::message::Routed;

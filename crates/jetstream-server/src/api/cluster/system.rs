@@ -385,7 +385,7 @@ impl SystemApiTask {
             response::bare(&mut out, kind);
         }
         let host = &self.jetstream.host;
-        let name = natterjack_proto::quote::quote(host.name().as_bytes());
+        let name = natterjack_text::go::quote(host.name().as_bytes());
         out.pop();
         out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.broker.id).as_bytes());
         if refusal.is_none() {

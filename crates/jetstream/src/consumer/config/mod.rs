@@ -7,7 +7,6 @@ mod policy;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::extensions::metadata::{Asset, is_changed};
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER};
-use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name, is_reserved_destination};
 use natterjack_jsapi::{ApiError, Nanos, errors, versioning};
@@ -15,6 +14,7 @@ use natterjack_ordering::loops::returns_to_consumer;
 use natterjack_subject::index::any_covered;
 use natterjack_subject::routable::Routable;
 use natterjack_subject::{collides, is_literal};
+use natterjack_text::go::quote;
 
 use crate::limits::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX};
 use defaults::fill_defaults;
@@ -303,10 +303,7 @@ pub fn sample_percent(text: &str) -> Result<u8, String> {
         // nats-server prints the conversion error here, which is nil.
         Ok(n) if n < 0 => Err("<nil>".into()),
         Ok(n) => Ok(u8::try_from(n.min(100)).unwrap_or(100)),
-        Err(_) => Err(format!(
-            "strconv.Atoi: parsing {}: invalid syntax",
-            quoted(digits)
-        )),
+        Err(_) => Err(format!("strconv.Atoi: parsing {}: invalid syntax", quote(digits))),
     }
 }
 

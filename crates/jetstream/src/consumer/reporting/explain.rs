@@ -4,6 +4,7 @@ use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::PriorityPolicy;
 use natterjack_jsapi::extensions::{DeadLetterStatus, OrderingStatus};
 use natterjack_store::{MsgStore, Seq};
+use natterjack_text::plural;
 
 use crate::clock::Now;
 use crate::consumer::Consumers;
@@ -23,11 +24,6 @@ pub struct Reason {
     pub advice: &'static str,
 }
 
-/// Formats a count with its noun, such as "1 message" or "2 messages".
-fn pluralize(count: usize, one: &str) -> String {
-    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
-}
-
 /// A duration rounded up to seconds, or to milliseconds below a second.
 fn rounded(ns: u64) -> Nanos {
     let unit = if ns < 1_000_000_000 {
@@ -44,7 +40,7 @@ fn failing_dead_letters(letters: &DeadLetterStatus) -> Option<Reason> {
         name: "dead_letters",
         text: format!(
             "it cannot publish {} to {:?}: {}",
-            pluralize(
+            plural(
                 usize::try_from(letters.waiting).unwrap_or(usize::MAX),
                 "dead letter"
             ),
@@ -58,7 +54,7 @@ fn failing_dead_letters(letters: &DeadLetterStatus) -> Option<Reason> {
 /// Dead letters block their keys.
 fn blocked_keys(ordering: &OrderingStatus) -> Option<Reason> {
     let first = ordering.blocked_keys.first()?;
-    let count = pluralize(
+    let count = plural(
         usize::try_from(ordering.blocked).unwrap_or(usize::MAX),
         "dead letter",
     );
@@ -189,7 +185,7 @@ impl Consumer {
             text: format!(
                 "the pinned client {} is not pulling, while other clients have {} waiting",
                 self.pin.id(),
-                pluralize(waiting, "request")
+                plural(waiting, "request")
             ),
             advice: "wait until the pin expires, or remove it with `consumer unpin`",
         })
@@ -233,7 +229,7 @@ impl Consumer {
             name: "delayed",
             text: format!(
                 "the redelivery of {} is delayed, the first by {first}",
-                pluralize(left().count(), "message")
+                plural(left().count(), "message")
             ),
             advice: "wait, or use a shorter NAK delay in the client",
         })
@@ -252,7 +248,7 @@ impl Consumer {
             name: "max_deliver",
             text: format!(
                 "{} reached max_deliver without an acknowledgement",
-                pluralize(count, "message")
+                plural(count, "message")
             ),
             advice: "check why the client does not acknowledge; reset the consumer to deliver them again",
         })
@@ -298,7 +294,7 @@ impl Consumer {
             name: "max_ack_pending",
             text: format!(
                 "it waits for the acknowledgement of {}, as many as max_ack_pending allows",
-                pluralize(
+                plural(
                     self.state.pending.len().saturating_sub(self.uncounted()),
                     "message"
                 )

@@ -1,12 +1,12 @@
 //! Validates a stream's subjects, subject transform and republish settings.
 
-use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{StreamConfig, SubjectTransform};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::index::first_overlap;
 use natterjack_subject::routable::Routable;
 use natterjack_subject::transform::{Transform, TransformError};
 use natterjack_subject::{collides, is_subset};
+use natterjack_text::go::quote;
 
 use super::{Context, invalid};
 
@@ -31,8 +31,8 @@ pub(super) fn check(config: &mut StreamConfig) -> Result<(), ApiError> {
         if let Some((_, other)) = overlap.filter(|(first, _)| *first == n) {
             return Err(invalid(format_args!(
                 "subject {} overlaps with {}",
-                quoted(subject),
-                quoted(&config.subjects[other])
+                quote(subject),
+                quote(&config.subjects[other])
             )));
         }
     }

@@ -8,9 +8,10 @@ use natterjack_formats::filestore::{ConsumerMeta, ConsumerState};
 use natterjack_jetstream_server::migration::messages;
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
+use natterjack_text::{plural, thousands};
 
 use super::cluster::{Cluster, Standing};
-use super::{Report, display_name, plural};
+use super::{Report, display_name};
 use crate::command_line::print_stderr;
 
 /// The copy of a stream to import.
@@ -82,7 +83,7 @@ impl CopySummary {
             .log
             .map(|log| format!(", raft term {} index {}", log.term, log.index));
         let damage = if self.is_intact { "" } else { ", damaged" };
-        let count = plural(self.messages, "message");
+        let count = plural(thousands(self.messages), "message");
         format!(
             "{count}{}, last sequence {}{damage}",
             log.unwrap_or_default(),

@@ -14,11 +14,12 @@ use natterjack_jetstream_server::JetStream;
 use natterjack_jetstream_server::migration::{StoredStream, imported};
 use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;
 use natterjack_net::platform::platform;
+use natterjack_text::{plural, thousands};
 use tokio::task::spawn_blocking;
 
 use super::{
-    Args, MigrateError, Report, display_name, is_same_folder, new_host, plural, read_catalog,
-    replicas_notice, start_host, store_dir,
+    Args, MigrateError, Report, display_name, is_same_folder, new_host, read_catalog, replicas_notice,
+    start_host, store_dir,
 };
 
 /// Bounds of the block size. nats-server frees disk space in whole blocks.
@@ -153,7 +154,7 @@ impl<'a> Export<'a> {
                 self.report.line(replicas_notice(original_replicas));
             }
             if replica.uncommitted > 0 {
-                let uncommitted = plural(replica.uncommitted, "message");
+                let uncommitted = plural(thousands(replica.uncommitted), "message");
                 self.report.line(format_args!(
                     "  the last {uncommitted} may never have been acknowledged"
                 ));
@@ -195,7 +196,10 @@ impl<'a> Export<'a> {
         };
         self.written.insert(key);
         self.messages += written.messages;
-        let (message_count, consumers) = (plural(written.messages, "message"), plural(consumers, "consumer"));
+        let (message_count, consumers) = (
+            plural(thousands(written.messages), "message"),
+            plural(thousands(consumers), "consumer"),
+        );
         self.report
             .line(format_args!("{title}: {message_count}, {consumers}{suffix}"));
         written.damage.iter().for_each(|line| self.report.damage(line));
@@ -204,8 +208,8 @@ impl<'a> Export<'a> {
 
     fn finish(self) -> Report {
         let (messages, streams) = (
-            plural(self.messages, "message"),
-            plural(self.written.len() as u64, "stream"),
+            plural(thousands(self.messages), "message"),
+            plural(thousands(self.written.len() as u64), "stream"),
         );
         self.report.line(format_args!("{messages} of {streams} exported"));
         self.report

@@ -17,14 +17,15 @@ use natterjack_jetstream_server::migration::{ImportItem, admit_consumers, messag
 use natterjack_jetstream_server::{JetStream, JsAccount, storage};
 use natterjack_jsapi::stream::Retention;
 use natterjack_net::platform::platform;
+use natterjack_text::{plural, thousands};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::cluster::Cluster;
 use super::copies::{self, Chosen};
 use super::{
-    MigrateError, Output, Report, display_name, is_same_folder, new_host, plural, read_catalog,
-    replicas_notice, start_host,
+    MigrateError, Output, Report, display_name, is_same_folder, new_host, read_catalog, replicas_notice,
+    start_host,
 };
 use crate::tools::fsck::{self, StoreContents};
 
@@ -405,7 +406,7 @@ async fn import_all(plans: Vec<ImportPlan>, cluster: &Cluster, keeps_replicas: b
     }
     report.line(format_args!(
         "{} of {} imported",
-        plural(messages, "message"),
+        plural(thousands(messages), "message"),
         plural(streams, "stream")
     ));
 }
@@ -435,7 +436,7 @@ impl Progress {
             self.output.progress(format_args!(
                 "{}: {}",
                 self.title,
-                plural(self.messages, "message")
+                plural(thousands(self.messages), "message")
             ));
         }
     }
@@ -503,11 +504,11 @@ async fn import_stream(
     };
     report.line(format_args!(
         "{title}: {}, {}",
-        plural(state.messages, "message"),
-        plural(consumer_count as u64, "consumer")
+        plural(thousands(state.messages), "message"),
+        plural(thousands(consumer_count as u64), "consumer")
     ));
     if state.messages < read.messages {
-        let dropped = plural(read.messages - state.messages, "older message");
+        let dropped = plural(thousands(read.messages - state.messages), "older message");
         report.line(format_args!("  {dropped} beyond the stream's limits"));
     }
     if stream.replicas > kept_replicas {

@@ -21,7 +21,6 @@ use natterjack_config::options::{Account, Options, Sync};
 use natterjack_jetstream::meta::Meta;
 use natterjack_jetstream_server::migration::{nats_store, unfinished};
 use natterjack_jetstream_server::{Host, storage};
-use natterjack_net::format::format_count;
 use tokio::task::spawn_blocking;
 
 use crate::command_line::print_stderr;
@@ -212,11 +211,6 @@ async fn start_host(host: Arc<Host>) -> Result<Arc<Host>, MigrateError> {
         .map_err(MigrateError::jetstream)?
         .map_err(MigrateError::jetstream)?;
     Ok(host)
-}
-
-/// Formats a count with its noun in the singular or plural.
-fn plural(n: u64, noun: &str) -> String {
-    format!("{} {noun}{}", format_count(n), if n == 1 { "" } else { "s" })
 }
 
 /// The report line for a stream that had `before` replicas and now has one.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 /// Quotes like Go's `%q`: printable characters stay, others are escaped, and invalid UTF-8 is escaped byte by byte.
 #[must_use]
-pub fn quoted(text: impl AsRef<[u8]>) -> String {
+pub fn quote(text: impl AsRef<[u8]>) -> String {
     let mut out = String::from("\"");
     for chunk in text.as_ref().utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -22,7 +22,8 @@ pub fn quoted(text: impl AsRef<[u8]>) -> String {
 }
 
 /// Returns the first character of `text` in single quotes, and its length in bytes.
-pub(super) fn quoted_first(text: &[u8]) -> (String, usize) {
+#[must_use]
+pub fn quote_first(text: &[u8]) -> (String, usize) {
     let chunk = text.utf8_chunks().next();
     let first = chunk.and_then(|chunk| chunk.valid().chars().next());
     let Some(c) = first else {
@@ -48,7 +49,7 @@ fn push(out: &mut String, c: char) {
         '\r' => out.write_str("\\r"),
         '\t' => out.write_str("\\t"),
         '\u{b}' => out.write_str("\\v"),
-        '"' | '\'' => out.write_char(c),
+        ' '..='~' => out.write_char(c),
         c if is_printable(c) => out.write_char(c),
         '\0'..='\u{7f}' => write!(out, "\\x{code:02x}"),
         '\0'..='\u{ffff}' => write!(out, "\\u{code:04x}"),
@@ -62,7 +63,8 @@ fn is_printable(c: char) -> bool {
 }
 
 /// Quotes like the errors of Go's `time` package: escapes everything but printable ASCII, byte by byte.
-pub(crate) fn quoted_time(text: &str) -> String {
+#[must_use]
+pub fn quote_time(text: &str) -> String {
     let mut out = String::from("\"");
     for byte in text.bytes() {
         let _infallible = match byte {
@@ -77,7 +79,7 @@ pub(crate) fn quoted_time(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{quoted, quoted_first, quoted_time};
+    use super::{quote, quote_first, quote_time};
 
     /// The expected strings are Go's output.
     #[test]
@@ -88,11 +90,11 @@ mod tests {
             (b"\x00\x1b\x7f", r#""\x00\x1b\x7f""#),
             (b"\xff\xc3", r#""\xff\xc3""#),
             (
-                "é e\u{301} \u{2028} \u{feff} \u{e0001}".as_bytes(),
-                "\"é e\u{301} \\u2028 \\ufeff \\U000e0001\"",
+                "é e\u{301} \u{200b} \u{2028} \u{feff} \u{e0001}".as_bytes(),
+                "\"é e\u{301} \\u200b \\u2028 \\ufeff \\U000e0001\"",
             ),
         ] {
-            assert_eq!(quoted(text), expected);
+            assert_eq!(quote(text), expected);
         }
     }
 
@@ -104,15 +106,15 @@ mod tests {
             ("\u{feff}x", ("'\\ufeff'", 3)),
             ("éx", ("'é'", 2)),
         ] {
-            assert_eq!(quoted_first(text.as_bytes()), (expected.0.to_owned(), expected.1));
+            assert_eq!(quote_first(text.as_bytes()), (expected.0.to_owned(), expected.1));
         }
-        assert_eq!(quoted_first(b"\xff"), ("'\\xff'".to_owned(), 1));
+        assert_eq!(quote_first(b"\xff"), ("'\\xff'".to_owned(), 1));
     }
 
     #[test]
     fn times_are_quoted_byte_by_byte() {
         assert_eq!(
-            quoted_time("é\"\n\0 \u{7f}"),
+            quote_time("é\"\n\0 \u{7f}"),
             "\"\\xc3\\xa9\\\"\\x0a\\x00 \u{7f}\""
         );
     }

@@ -2,11 +2,13 @@
 
 use anyhow::{anyhow, bail};
 use natterjack_jsapi::extensions::OFF;
+use natterjack_jsapi::extensions::metadata::first_in_newer_notation;
 use natterjack_jsapi::extensions::tier::{KEYS, LOCAL_AGE, LOCAL_BYTES, TIER, TierSettings};
 use serde_json::Value;
 
 use crate::consumer::settings::is_nats_server;
 use crate::input::args::Args;
+use crate::input::values;
 use crate::session::Session;
 
 /// The flag and the metadata key of each setting.
@@ -16,7 +18,8 @@ const SETTINGS: [(&str, &str); 3] = [
     ("local-bytes", LOCAL_BYTES),
 ];
 
-/// The metadata value for a flag's `text`.
+/// The metadata value for a flag's `text`. It keeps its spelling, unless a server that is not yet upgraded would refuse
+/// that.
 fn value(key: &str, text: &str) -> Result<String, String> {
     // An unset shell variable must not remove the tier, which deletes the backup.
     if text.trim().is_empty() {
@@ -25,7 +28,13 @@ fn value(key: &str, text: &str) -> Result<String, String> {
     TierSettings::default()
         .set(key, text)
         .map_err(|error| error.problem)?;
-    Ok(text.to_owned())
+    Ok(
+        match first_in_newer_notation(None, &[(key.into(), text.into())].into()) {
+            Some(LOCAL_AGE) => values::duration(text)?.to_string(),
+            Some(_) => values::size(text)?.to_string(),
+            None => text.to_owned(),
+        },
+    )
 }
 
 fn set(config: &mut Value, key: &str, value: Value) -> anyhow::Result<()> {
@@ -74,15 +83,15 @@ mod tests {
 
     #[test]
     fn values_mean_what_they_mean_in_other_flags() {
-        for (key, text) in [
-            (LOCAL_BYTES, "10GB"),
-            (LOCAL_BYTES, "64k"),
-            (LOCAL_BYTES, "65,536"),
-            (LOCAL_AGE, "7d"),
-            (LOCAL_AGE, "1w"),
-            (LOCAL_AGE, "none"),
+        for (key, text, expected) in [
+            (LOCAL_BYTES, "10GB", "10GB"),
+            (LOCAL_BYTES, "64k", "64k"),
+            (LOCAL_BYTES, "65,536", "65536"),
+            (LOCAL_AGE, "7d", "7d"),
+            (LOCAL_AGE, "1w", "168h0m0s"),
+            (LOCAL_AGE, "none", "none"),
         ] {
-            assert_eq!(value(key, text).as_deref(), Ok(text));
+            assert_eq!(value(key, text).as_deref(), Ok(expected));
         }
         for (key, text) in [
             (TIER, " "),

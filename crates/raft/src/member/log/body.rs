@@ -6,10 +6,7 @@ use std::fmt;
 use natterjack_store::{EntryBody, LogIndex};
 use openraft::Membership;
 use openraft::entry::RaftPayload;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
-
-use crate::member::replication::wire;
 
 /// Id of a server in a group.
 pub type ServerId = u64;
@@ -186,21 +183,6 @@ impl RaftPayload for Body {
             Self::Members(members) => Some(members.to_raft()),
             Self::Blank | Self::Entry(_) => None,
         }
-    }
-}
-
-// openraft's `serde` feature, which `RaftGroup` needs, requires these impls. They use the protobuf encoding of `wire`,
-// like everything else in a member.
-impl Serialize for Body {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&wire::encode_body(self))
-    }
-}
-
-impl<'de> Deserialize<'de> for Body {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = Vec::<u8>::deserialize(deserializer)?;
-        wire::decode_body(bytes.into()).map_err(serde::de::Error::custom)
     }
 }
 

@@ -38,3 +38,5 @@ pub use group::{
     Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
+// The methods for backups and imports take and return their types.
+pub use natterjack_formats::{archive, filestore};

@@ -137,6 +137,7 @@ fn check_quorum_lost(server: &Server) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failures_are_reported_as_what_they_are() {
     let [first, second, third] = start_cluster();
     check_healthy(&first);

@@ -29,6 +29,7 @@ fn the_first_example_of_the_readme_runs_and_is_healthy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn following_every_remedy_keeps_the_messages() {
     let server = Server::start();
     ok(

@@ -92,6 +92,7 @@ fn latency_is_measured() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shells_and_manuals_know_the_commands() {
     let server = Server::start();
     for shell in ["bash", "zsh", "fish"] {

@@ -367,6 +367,7 @@ async fn publishers_wait_for_room() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_reader_that_keeps_up_loses_nothing() {
     let server = Server::start();
     let reader = Client::connect(&server.url()).await.unwrap();

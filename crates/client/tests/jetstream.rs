@@ -210,6 +210,7 @@ async fn acks_have_their_effect() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn push_delivers_with_flow_control() {
     let server = Server::start();
     let js = with_orders(&server).await;

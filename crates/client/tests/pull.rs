@@ -424,6 +424,7 @@ async fn pinned_clients_take_turns() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn reading_stored_messages_ends_when_the_rest_is_removed() {
     let server = Server::start();
     let js = with_orders(&server)

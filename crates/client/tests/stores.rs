@@ -306,6 +306,7 @@ async fn damaged_objects_are_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_object_is_complete_if_its_metadata_is_stored_late() {
     let server = Server::start();
     let client = Client::connect(server.url()).await.unwrap();

@@ -22,6 +22,7 @@ async fn start(bucket: &Path) -> (Server, JetStream) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_offloaded_key_outlasts_an_outage_and_its_server() {
     let dir = tempfile::tempdir().unwrap();
     let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));

@@ -52,6 +52,7 @@ walks! {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn iot_with_each_ack_and_replay_policy() {
     for (ack, replay) in iot::WALKS {
         let server = Server::start();

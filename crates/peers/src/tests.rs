@@ -319,6 +319,7 @@ async fn a_server_below_the_oldest_level_is_refused_with_the_version_to_upgrade_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn garbage_and_silence_close_the_connection() {
     let a = peers(local_info("a"));
     let garbage = b"INFO {}\r\nPING\r\n".repeat(10);

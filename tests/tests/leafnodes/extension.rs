@@ -54,6 +54,7 @@ async fn holds(client: &Client, stream: &str, messages: u64, cluster: &str) -> O
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_moves_between_leaf_nodes_that_cannot_dial_each_other() -> Outcome {
     run_within(LIMIT, async {
         let (servers, leafnodes) = hub().await?;

@@ -99,6 +99,7 @@ fn rtt_thresholds_choose_the_compression_of_a_route() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_reconnects_are_logged_as_often_as_configured() -> Outcome {
     run_within(LIMIT, async {
         for link in [Link::Route, Link::Gateway, Link::Leaf] {

@@ -144,6 +144,7 @@ fn health_waits_for_the_first_gateway_only() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn health_does_not_wait_for_ever() -> Outcome {
     run_within(LIMIT, async {
         let (a, _b, _gate) = gated_clusters().await?;

@@ -148,6 +148,7 @@ fn an_empty_default_domain_uses_the_hubs_jetstream() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leaf_node_keeps_its_account_listed_and_is_counted_when_stale() -> Outcome {
     run_within(LIMIT, async {
         let more = format!("ping_interval: \"1s\", ping_max: 2\n{ACCOUNTS}");

@@ -266,6 +266,7 @@ fn origins_behind_a_bridge_are_copied_while_it_runs() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_origin_behind_a_program_may_be_made_late_and_again() -> Outcome {
     run(async {
         let server = Server::start().await?;

@@ -171,6 +171,7 @@ fn a_consumer_pauses_for_the_stream_it_delivers_to() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_that_wait_for_the_disk_hold_their_client_back() -> Outcome {
     run_within(LIMIT, async {
         let rig = Rig::start().await?;

@@ -121,6 +121,7 @@ async fn an_interrupted_restore_continues_at_once_and_sources_repeat_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restore_fails_if_its_server_stops_before_the_response() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();

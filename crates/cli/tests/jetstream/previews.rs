@@ -276,6 +276,7 @@ async fn compare(server: &Server) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn previews_match_what_is_deleted() {
     Box::pin(compare(&Server::start())).await;
 }

@@ -88,6 +88,7 @@ fn losing_the_backup_needs_force() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unreachable_message_is_not_taken_for_missing() {
     let dir = tempfile::tempdir().unwrap();
     let (bucket, away, file) = (

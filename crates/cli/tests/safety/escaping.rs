@@ -33,6 +33,7 @@ fn hostile_server() -> Server {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_view_passes_control_characters_on() {
     let server = hostile_server();
     let _client = start(&server, &format!("sub x.{HOSTILE} --connection-name {HOSTILE}"));

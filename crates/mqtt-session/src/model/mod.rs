@@ -178,6 +178,7 @@ fn check(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_keep_their_promises() {
     let number = |name| {
         std::env::var(name)

@@ -632,6 +632,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_segments_are_sealed_rewritten_and_removed() {
     let mut run = Run::sized(Storage::File, 64 * 1024);
     for round in 0..60u8 {

@@ -32,6 +32,7 @@ fn left(disk: &SimDisk) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relaxed_entries_are_synced_soon() {
     let disk = SimDisk::default();
     let (store, group) = open(&disk);

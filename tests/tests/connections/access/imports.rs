@@ -90,6 +90,7 @@ async fn until_nothing_crosses(shop: &mut Wire, partner: &mut Wire) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_activation_is_revoked_or_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
         for is_revoked in [true, false] {

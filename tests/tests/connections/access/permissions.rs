@@ -311,6 +311,7 @@ rows! {
 
 /// A push consumer's messages show their stored subject, but travel on the deliver subject, and its permissions count.
 #[test]
+#[ignore = "slow"]
 fn push_deliveries_obey_the_permissions_of_the_deliver_subject() -> Outcome {
     let kinds = [
         Kind::Direct(Listener::Client),

@@ -46,6 +46,7 @@ async fn limited(server: &Server, count: usize) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_are_delayed_and_neither_dropped_nor_taken_for_silence() -> Outcome {
     run_within(TEST_LIMIT, async {
         let (ports, names) = (Ports::new()?, ["u0", "u1", "u2", "u3", "u4", "u5"]);

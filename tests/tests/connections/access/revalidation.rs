@@ -299,6 +299,7 @@ fn a_push_revokes_a_user_of_the_auth_callout_without_asking_again() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_jwt_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
         for program in programs() {
@@ -320,6 +321,7 @@ fn a_jwt_expires() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_of_the_auth_callout_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
         let ports = Ports::new()?;

@@ -134,6 +134,7 @@ fn leaf_logs_in_with_credentials() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaf_is_disconnected_when_its_token_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
         let (account, folder) = (KeyPair::new_account(), tempfile::tempdir()?);

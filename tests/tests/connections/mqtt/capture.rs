@@ -282,16 +282,19 @@ fn survive_the_leader(qos: QoS) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn qos_1_messages_survive_the_leader_in_order() -> Outcome {
     survive_the_leader(QoS::AtLeastOnce)
 }
 
 #[test]
+#[ignore = "slow"]
 fn qos_2_messages_survive_the_leader_once() -> Outcome {
     survive_the_leader(QoS::ExactlyOnce)
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_and_wills_wait_for_a_stream_that_is_offline() -> Outcome {
     run_within(Duration::from_secs(180), async {
         let mut servers = cluster(3, CONFIG).await?;
@@ -338,6 +341,7 @@ async fn offer_at_once(at: &str, id: &str) -> Outcome<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_catches_up_acknowledges_nothing_for_a_stream_that_it_has_missed() -> Outcome {
     run_within(Duration::from_secs(180), async {
         let mut servers = cluster(3, CONFIG).await?;

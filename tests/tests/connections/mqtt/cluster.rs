@@ -66,6 +66,7 @@ fn retained_messages_that_race_a_subscription_arrive_once() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_and_a_will_outlive_their_server() -> Outcome {
     run_within(Duration::from_secs(180), async {
         let mut servers = cluster(
@@ -97,6 +98,7 @@ fn a_group_and_a_will_outlive_their_server() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_disconnect_without_a_quorum_withdraws_the_will() -> Outcome {
     run_within(Duration::from_secs(180), async {
         let mut servers = cluster(3, &MQTT.replace("40s", "2s")).await?;

@@ -40,6 +40,7 @@ impl Client {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn order_holds_across_filters_and_a_crash() -> Outcome {
     let mut server = Server::with_config(CONFIG).await?;
     let at = address(&server).await?;

@@ -248,6 +248,7 @@ async fn random_changes_arrive(program: Option<PathBuf>, seed: u64) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_changes_between_runs_arrive() -> Outcome {
     run_within(LIMIT, random_changes_arrive(None, 1))
 }

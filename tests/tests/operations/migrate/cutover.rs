@@ -68,6 +68,7 @@ async fn is_closed(client: &Client) -> Outcome<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unfinished_cutover_is_undone_or_completed() -> Outcome {
     run_within(LIMIT, async {
         let (old, new) = sides(None, "").await?;

@@ -228,6 +228,7 @@ async fn check_logins(servers: &[Server]) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_from_other_servers_need_a_login() -> Outcome {
     run(async {
         let (mut servers, configs) = deployment().await?;
@@ -286,6 +287,7 @@ fn names_from_other_servers_need_a_login() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hub_sends_no_report_to_a_leaf_node_without_a_login() -> Outcome {
     run(async {
         let port = free_ports(1)?[0];

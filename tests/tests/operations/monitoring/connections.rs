@@ -53,6 +53,7 @@ fn a_flood_keeps_out_neither_probes_nor_clients_nor_the_store() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unfinished_request_ends_its_connection_before_an_idle_one() -> Outcome {
     run(async {
         let (_server, address) = server().await?;

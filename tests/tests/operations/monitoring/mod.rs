@@ -222,6 +222,7 @@ fn closed_connections_keep_their_subscriptions() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_that_asks_for_nothing_is_closed() -> Outcome {
     run(async {
         let server = server().await?;

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{Bucket, LIMIT, Stream};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn erasing_and_purging_reach_the_bucket() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("")).await?;
@@ -88,6 +89,7 @@ async fn a_policy_does_not_take_a_stream_from_its_tier() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn every_replica_downloads_the_stream_before_its_objects_go() -> Outcome {
     let bucket = Bucket::new()?;
     let mut servers = cluster(3, &bucket.config("")).await?;

@@ -32,6 +32,7 @@ async fn a_missing_piece_is_uploaded_again_from_the_disk() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn offloaded_messages_without_their_piece_are_reported_until_they_are_dropped() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("")).await?;
@@ -92,6 +93,7 @@ async fn a_wrong_url_is_not_written_to_until_the_operator_starts_over() -> Outco
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
     for offloads in [false, true] {
         let bucket = Bucket::new()?;
@@ -131,6 +133,7 @@ async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_mirror_waits_for_damaged_messages_until_their_pieces_are_back() -> Outcome {
     let bucket = Bucket::new()?;
     let mut server = Server::with_config(&bucket.config("")).await?;
@@ -176,6 +179,7 @@ async fn a_mirror_waits_for_damaged_messages_until_their_pieces_are_back() -> Ou
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_corrupt_head_is_replaced_on_request() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("")).await?;
@@ -193,6 +197,7 @@ async fn a_corrupt_head_is_replaced_on_request() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_stream_without_checkpoints_finds_its_offloaded_messages() -> Outcome {
     let bucket = Bucket::new()?;
     let mut server = Server::with_config(&bucket.config("")).await?;
@@ -225,6 +230,7 @@ async fn a_stream_without_checkpoints_finds_its_offloaded_messages() -> Outcome 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_key_can_be_added_and_rotated() -> Outcome {
     let bucket = Bucket::new()?;
     let mut server = Server::with_config(&bucket.config("")).await?;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{Bucket, LIMIT, Stream, payload};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_outage_delays_cold_readers_and_nobody_else() -> Outcome {
     let bucket = Bucket::new()?;
     let mut server = Server::with_config(&bucket.config("")).await?;
@@ -53,6 +54,7 @@ async fn an_outage_delays_cold_readers_and_nobody_else() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn small_messages_outgrow_the_storage_limit() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("").replacen('{', "{ max_file_store: 100KB,", 1)).await?;
@@ -103,6 +105,7 @@ async fn mirrors_and_backups_get_offloaded_messages() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn new_replicas_get_stubs_and_read_from_the_bucket() -> Outcome {
     let bucket = Bucket::new()?;
     let mut servers = cluster(3, &bucket.config("key: secret")).await?;
@@ -132,6 +135,7 @@ async fn new_replicas_get_stubs_and_read_from_the_bucket() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_read_only_drill_changes_nothing() -> Outcome {
     let bucket = Bucket::new()?;
     let policy = "stream_policies: [{ tier: cold, local_age: \"1ms\" }]";

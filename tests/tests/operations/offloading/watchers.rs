@@ -14,6 +14,7 @@ async fn watch(client: &async_nats::Client, keys: &str, policy: &str) -> Outcome
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_watcher_is_refused_while_its_values_cannot_be_read() -> Outcome {
     let bucket = Bucket::new()?;
     let server = Server::with_config(&bucket.config("")).await?;

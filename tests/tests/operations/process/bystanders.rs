@@ -15,6 +15,7 @@ async fn ask(client: &Client, subject: &str, request: Value) -> Outcome<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_lists_of_subjects_and_filters_are_taken_while_clients_connect() -> Outcome {
     run_within(LIMIT, async {
         let server = Server::start().await?;

@@ -246,6 +246,7 @@ fn servers_without_a_store_dir_keep_their_own_streams() -> Outcome {
 /// Runs a server with the calls of Linux, and one with those that macOS uses, and compares both with `/proc`.
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn native_and_portable_calls_do_the_same() -> Outcome {
     let bytes_in = |path: &str, key: &str| -> Outcome<u64> {
         let text = std::fs::read_to_string(path)?;

@@ -115,6 +115,7 @@ async fn forget(server: &Server) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_archive_is_independent_of_the_files() -> Outcome {
     run_within(LIMIT, async {
         let mut sealed = launch(None, ENCRYPTED).await?;

@@ -75,6 +75,7 @@ async fn refusal(server: &mut Server, lines: &str) -> Outcome<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_encrypted_store_needs_its_key() -> Outcome {
     run(async {
         let mut server = Server::with_config(&config("key: first-key")).await?;

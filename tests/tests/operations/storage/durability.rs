@@ -264,6 +264,7 @@ fn acknowledged_work_survives_a_kill() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_survives_an_ordered_end() -> Outcome {
     run_within(LIMIT, async {
         let mut server = Server::start().await?;

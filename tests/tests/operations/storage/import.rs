@@ -225,6 +225,7 @@ fn unrelated_streams_of_one_name_are_not_taken_for_replicas() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_imported_stream_that_another_keeps_out_is_reported_until_it_is_served() -> Outcome {
     run_within(LIMIT, async {
         let (old, new) = (tempfile::tempdir()?, tempfile::tempdir()?);

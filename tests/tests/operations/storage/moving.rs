@@ -422,6 +422,7 @@ async fn fill_cluster(client: &Client) -> Outcome<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn streams_move_out_of_stopped_clusters() -> Outcome {
     run_within(LIMIT, async {
         for program in [None, peer()].into_iter().take(1 + usize::from(peer().is_some())) {

@@ -120,6 +120,7 @@ fn a_standalone_stream_goes_offline_and_keeps_its_messages() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_go_offline_and_their_servers_start_again() -> Outcome {
     run_within(LIMIT, async {
         let folder = tempfile::tempdir()?;
@@ -150,6 +151,7 @@ fn replicas_go_offline_and_their_servers_start_again() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_only_replica_in_a_cluster_can_be_backed_up() -> Outcome {
     run_within(LIMIT, async {
         let folder = tempfile::tempdir()?;

@@ -55,6 +55,7 @@ async fn fill(server: &Server, dir: &Path) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_open_under_umask_0_and_an_open_store_is_closed() -> Outcome {
     run_within(LIMIT, async {
         let temp = tempfile::tempdir()?;

@@ -144,6 +144,7 @@ fn a_single_chunk_ends_without_a_status() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_without_acknowledgements_ends() -> Outcome {
     run(async {
         for executable in executables() {

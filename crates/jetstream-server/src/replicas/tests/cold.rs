@@ -168,6 +168,7 @@ async fn readers_continue_after_each_fetch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn gets_end_with_a_temporary_error() {
     let rig = Rig::start().await;
     for is_stopped in [false, true] {

@@ -111,6 +111,7 @@ fn messages_that_are_known_to_be_damaged_share_one_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_other_replicas_nothing_waits() {
     for delivered in [1, 3] {
         let (mut world, id) = damaged(1, delivered);

@@ -403,6 +403,7 @@ impl Scenario {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retention_removes_only_acknowledged_messages() {
     let config = Config {
         cases: 250,

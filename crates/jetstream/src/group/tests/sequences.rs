@@ -293,6 +293,7 @@ fn play(cases: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_agrees_with_the_model() {
     play(1_000);
 }

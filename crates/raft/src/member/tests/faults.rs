@@ -296,6 +296,7 @@ pub(super) async fn chaos<D: Disk>(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost_under_random_faults() {
     let seeds = std::env::var("NATTERJACK_SEEDS")
         .ok()

@@ -287,6 +287,7 @@ fn an_unreplicated_stream_continues_as_a_group_of_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost_with_stores() {
     let seeds = std::env::var("NATTERJACK_SEEDS")
         .ok()

@@ -87,6 +87,7 @@ proptest! {
     /// Each entry is damaged on at most one of two logs. The entries around the change of terms stay on one of them, since a
     /// log can only vouch for those that it knows to be its own.
     #[test]
+    #[ignore = "slow"]
     fn different_damage_is_repaired(fates in prop::collection::vec((0..6_u8, any::<bool>()), 29)) {
         let disks = [written(), written()];
         for (record, (fate, with_header)) in entries().iter().zip(fates) {

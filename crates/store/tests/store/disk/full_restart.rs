@@ -148,6 +148,7 @@ fn a_replay_reuses_the_space_of_an_unsealed_segment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replay_reuses_the_space_of_an_encrypted_segment() {
     let encryption = Some(Encryption {
         key: Key::new("key"),

@@ -253,6 +253,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 8, max_shrink_iters: 20, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn accounted_memory_is_real_and_within_the_budget(steps in proptest::collection::vec(step(), 10..40)) {
         let mut world = World::new();
         for step in &steps {

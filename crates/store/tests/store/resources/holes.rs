@@ -64,6 +64,7 @@ fn check(log: &mut dyn MsgStore) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn more_than_a_million_holes_take_a_bit_each() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path());

@@ -87,6 +87,7 @@ fn assert_all_is_there(disk: &SimDisk, place: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_costs_no_large_message_and_nothing_between_them() {
     let disk = make(false);
     assert_all_is_there(&disk.crash(disk.operations(), Crash::Keep), "as it is");

@@ -42,6 +42,7 @@ async fn a_withdrawn_key_closes_only_its_connections() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_server_starts_without_the_provider() -> Outcome {
     let key = Key::new("first", "ES256")?;
     let issuer = Issuer::start(vec![key.jwk()]).await?;

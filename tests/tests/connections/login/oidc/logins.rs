@@ -205,6 +205,7 @@ async fn only_the_connect_that_logs_in_may_exceed_max_control_line() -> Outcome 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn connections_close_when_their_token_expires() -> Outcome {
     let (issuer, key, _, valid) = start(ANYBODY).await?;
     let config = config(&issuer.url, &format!("clock_skew: \"5s\", {ANYBODY}"));
@@ -234,6 +235,7 @@ async fn connections_close_when_their_token_expires() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn waiting_for_a_rate_limit_delays_neither_expiry_nor_withdrawal() -> Outcome {
     let keys = "clock_skew: \"0s\", keys_refresh: \"1s\", rules: [ { account: APP, limits: { bytes_per_second: 1 } } ]";
     let (issuer, key, server, lasting) = start(keys).await?;

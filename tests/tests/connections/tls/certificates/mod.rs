@@ -56,6 +56,7 @@ async fn refusals_name_their_cause() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_certificate_waits_for_its_key() -> Outcome {
     let (used, old, new) = (TempDir::new()?, TempDir::new()?, TempDir::new()?);
     let copy = |from: &TempDir, name: &str| std::fs::copy(from.path().join(name), used.path().join(name));

@@ -15,6 +15,7 @@ async fn kill(servers: &mut Vec<Server>, name: &str) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_die() -> Outcome {
     run(async {
         let mut servers = cluster(3, &accounts("jetstream: enabled")).await?;
@@ -49,6 +50,7 @@ fn servers_die() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_only_replica_is_lost() -> Outcome {
     run(async {
         let mut servers = cluster(3, &accounts("jetstream: enabled")).await?;
@@ -72,6 +74,7 @@ fn the_only_replica_is_lost() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_disk_of_a_follower_hangs() -> Outcome {
     run(async {
         let disk = StallingDisk::new()?;

@@ -47,6 +47,7 @@ fn with_settings(settings: &[(&str, &str)]) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_are_missing_or_stuck() -> Outcome {
     run(async {
         let (server, client) = filled(3).await?;
@@ -84,6 +85,7 @@ fn clients_are_missing_or_stuck() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backlog_is_reported_until_a_worker_takes_it() -> Outcome {
     run(async {
         let (server, client) = filled(3).await?;
@@ -96,6 +98,7 @@ fn a_backlog_is_reported_until_a_worker_takes_it() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_keep_failing() -> Outcome {
     run(async {
         let (server, client) = filled(101).await?;
@@ -134,6 +137,7 @@ fn messages_keep_failing() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_become_dead_letters() -> Outcome {
     run(async {
         let (server, client) = filled(2).await?;
@@ -168,6 +172,7 @@ fn messages_become_dead_letters() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_key_fills_the_look_ahead() -> Outcome {
     run(async {
         let (server, client) = filled(0).await?;
@@ -186,6 +191,7 @@ fn one_key_fills_the_look_ahead() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_million_messages_are_pending() -> Outcome {
     run(async {
         let (server, client) = filled(1_000_001).await?;

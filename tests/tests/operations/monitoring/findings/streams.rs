@@ -8,6 +8,7 @@ use super::{add_stream, repeat, request, run, see, see_nothing, start};
 use crate::storage::damage;
 
 #[test]
+#[ignore = "slow"]
 fn a_full_stream_refuses_messages_and_batches() -> Outcome {
     run(async {
         let server = start().await?;

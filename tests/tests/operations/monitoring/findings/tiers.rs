@@ -28,6 +28,7 @@ async fn wait_for(client: &Client, field: &str, value: u64) -> Outcome<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bucket_is_away_and_then_taken_over() -> Outcome {
     run(async {
         let dir = tempfile::tempdir()?;

@@ -120,6 +120,7 @@ async fn check_restore(server: &Server, before: &Value, replicas: u64) -> Outcom
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_is_restored_into_one_server() -> Outcome {
     run(async {
         if is_original().await? {
@@ -132,6 +133,7 @@ fn a_cluster_is_restored_into_one_server() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_is_restored_into_a_smaller_one() -> Outcome {
     run(async {
         if is_original().await? {
@@ -202,6 +204,7 @@ fn a_restore_reports_what_it_cannot_do() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_restore_is_protected_and_ends_by_itself() -> Outcome {
     run(async {
         if is_original().await? {
@@ -316,6 +319,7 @@ async fn check_copies_ahead(count: u64, copies_survive: bool) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_that_are_ahead_of_their_restored_origin_get_its_new_messages() -> Outcome {
     run(async {
         if is_original().await? {

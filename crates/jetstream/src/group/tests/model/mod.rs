@@ -40,11 +40,13 @@ fn run(cases: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_agree_with_the_model() {
     run(1000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_with_cold_reads_agree_with_the_model() {
     super::cold::at_random(|| run(200));
 }

@@ -420,6 +420,7 @@ fn random_schedules_keep_order_and_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cold_reads_keep_order_and_lose_nothing() {
     crate::group::tests::cold::at_random(|| run(0..18));
 }

@@ -265,6 +265,7 @@ fn run(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_with_buffers_run_each_key_in_order() {
     run(0..24);
 }

@@ -1,6 +1,5 @@
 //! The words in which the [header](crate::header) lists a user's grants, such as `read.ORDERS.orders.anna.>`.
 
-pub(crate) use natterjack_auth::permissions::GUARDED;
 use natterjack_auth::permissions::{GrantKind, Grants};
 
 /// One word of the header.

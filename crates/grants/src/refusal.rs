@@ -1,4 +1,4 @@
-//! Why a request is refused, and the answer that its client understands.
+//! The reasons for refusing a request, and their encoding as responses.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::subjects::Call;
 /// Why a request is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// No grant opens this call.
+    /// No grant allows this call.
     Call,
     /// The user has no such grant for the stream.
     Stream,
@@ -19,9 +19,9 @@ pub enum Refusal {
     Write,
     /// The consumer is not the user's.
     Consumer,
-    /// A consumer would remove the messages of a work queue.
+    /// The stream is a work queue, whose messages a consumer would remove.
     WorkQueue,
-    /// The consumer would be that of a mirror or source.
+    /// The consumer has `direct` or `sourcing`, which are for mirrors and sources.
     Sourcing,
     /// A message that the user has not pulled could become a dead letter.
     DeadLetters,
@@ -33,7 +33,7 @@ pub enum Refusal {
     Header,
     /// The request and the user's grants exceed `max_payload`.
     Size,
-    /// The answering server would not know the user's grants.
+    /// The request would reach a server or account that ignores grants.
     Unchecked,
 }
 

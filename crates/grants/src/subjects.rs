@@ -1,5 +1,6 @@
 //! Decisions by the subject and headers of a message, which the client's own server makes.
 
+use natterjack_auth::permissions::GUARDED;
 use natterjack_jsapi::ack::{AckSubject, FLOW_PREFIX};
 use natterjack_jsapi::extensions::dead_letter::ORIGINAL_PREFIX;
 use natterjack_jsapi::subjects::is_api_request;
@@ -7,11 +8,10 @@ use natterjack_jsapi::{ApiCall, headers};
 use natterjack_subject::is_valid_literal;
 
 use crate::caller::is_within;
-use crate::entries::GUARDED;
 use crate::{Caller, Refusal};
 
-/// Beginnings of header names with which a message would act on other subjects, pose as a source's copy, or learn the id
-/// of another user's message from the error.
+/// Prefixes of refused header names. They would let a message act on other subjects, pose as a source's copy, or reveal
+/// the id of another user's message in the error.
 const REFUSED_HEADERS: [&str; 4] = [
     headers::SCHEDULE,
     "Nats-Trace-Dest",
@@ -41,14 +41,14 @@ pub(crate) enum Call<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need<'a> {
     Nothing,
-    /// Nothing, but the response lists only granted streams.
+    /// No grant is needed, but the response lists only granted streams.
     StreamNames,
     AnyGrant(&'a str),
     /// The request must stay within `read`.
     Read(&'a str),
     /// The user must own the consumer.
     Owner(&'a str, &'a str),
-    /// The user must own the consumer and may read what it delivers, or `consumers` names it.
+    /// The consumer must be listed in `consumers`, or be the user's own with filters within `read`.
     Use(&'a str, &'a str),
     /// The subject must be within `write`.
     Write(&'a str),
@@ -146,9 +146,9 @@ impl<'a> Call<'a> {
 /// The decision on a message that is not refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Publication {
-    /// A grant allows it, whatever `publish` says.
+    /// A grant allows the message, regardless of the publish permissions.
     Granted,
-    /// `publish` decides.
+    /// The publish permissions decide.
     ByPermissions,
 }
 
@@ -158,7 +158,8 @@ fn is_guarded(subject: &[u8]) -> bool {
         .any(|prefix| subject.starts_with(prefix.as_bytes()))
 }
 
-/// The header `name` without the prefixes that a redrive removes, since the user could forge a dead letter.
+/// Strips from the header `name` the prefixes that a redrive removes. A forged dead letter could otherwise smuggle in a
+/// refused header.
 fn redriven_name(mut name: &[u8]) -> &[u8] {
     while let Some(rest) = name.trim_ascii().strip_prefix(ORIGINAL_PREFIX.as_bytes()) {
         name = rest;

@@ -38,10 +38,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "text", "cron", "formats", "jsapi", "ordering", "store", "subject", "tier",
         ],
     ),
-    (
-        "crates/config",
-        &["text", "conf", "auth", "grants", "jsapi", "subject"],
-    ),
+    ("crates/config", &["text", "conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
     ("crates/raft/null-histogram", &[]),
     ("crates/runtime", &[]),

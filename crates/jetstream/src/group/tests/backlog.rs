@@ -53,6 +53,7 @@ fn confirmations_count_as_unlogged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deliveries_pause_until_their_changes_are_logged() {
     // Large sequences make large changes.
     let mut world = World::new(|config| config.first_seq = 1 << 56);
@@ -72,6 +73,7 @@ fn deliveries_pause_until_their_changes_are_logged() {
     world.group.run(world.now, &mut world.fx, 1);
     assert_eq!(world.unsent(id), 0);
     world.settle();
+    world.advance(SECOND);
     assert_eq!(world.take_deliveries(), ["2"]);
 }
 

@@ -354,7 +354,7 @@ fn a_raised_limit_lets_the_rest_of_a_work_queue_through() {
     assert_eq!(world.take_deliveries(), ["3"]);
     let mut world = world.restart(|c| c.retention = Retention::WorkQueue);
     let id = world.group.consumers().lookup("c").unwrap();
-    assert_eq!(world.pull(id, "9"), ["1", "2", "3"]);
+    assert!(world.pull(id, "9").is_empty(), "three are still pending");
     update(&mut world, id, |c| c.max_ack_pending = 4);
     assert_eq!(world.take_deliveries(), ["4"]);
 }

@@ -17,10 +17,13 @@ use crate::workspace::Workspace;
 /// Packages whose integration tests start servers.
 const START_SERVERS: &[&str] = &["tests", "crates/cli", "crates/client"];
 
-/// Packages whose tests all count as slow, so that `test` need not build them: the simulation and the load generator.
-const SLOW_PACKAGES: [(&str, &str); 2] = [
+/// Packages whose tests all count as slow, so that `test` need not build them: the simulation, the load generator, and the two
+/// layers whose unit tests compile and run raft groups of their own.
+const SLOW_PACKAGES: [(&str, &str); 4] = [
     ("natterjack-sim", "crates/sim"),
     ("natterjack-benches", "benches"),
+    ("natterjack-jetstream-server", "crates/jetstream-server"),
+    ("natterjack-peers", "crates/peers"),
 ];
 /// The same for single programs: clusters under faults, crashes at every write, and the searches of the API.
 const SLOW_PROGRAMS: [&str; 4] = ["api-search", "cluster", "crash", "search"];

@@ -1,8 +1,8 @@
 //! Records the configurations of the durable consumers of R1 streams, so that they survive the loss of the replica's
 //! disk.
 //!
-//! Entries and snapshots store them as a consumer tombstone of group 0, which earlier versions ignore since no stream
-//! has that group. The tombstone's text is the real group id, then one line per consumer: the name and, unless it was
+//! Entries and snapshots store them as a consumer tombstone of group 0, which no stream has.
+//! The tombstone's text is the real group id, then one line per consumer: the name and, unless it was
 //! deleted, a space and the JSON.
 
 use std::collections::BTreeMap;

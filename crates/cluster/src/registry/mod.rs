@@ -496,7 +496,7 @@ impl Registry {
             let of = take_template(&mut rest)?;
             registry.apply(0, Entry::CreateTemplate(Box::new(of)));
         }
-        // Earlier versions end here.
+        // Snapshots of earlier versions end here.
         for _ in 0..take(&mut rest).unwrap_or(0) {
             let removed = (take(&mut rest)?, GoTime(take(&mut rest)?.cast_signed()));
             registry.deleted.push_back(removed);

@@ -1,5 +1,5 @@
 //! Typed requests between servers. A request travels as JSON under its name, `{"Stores":{"group":7}}`, or as the bare name if it
-//! has no fields. Names and fields are the wire format of earlier versions, which refuse requests that they do not know.
+//! has no fields. Names and fields are the wire format, and a server refuses a request that it does not know.
 
 mod requests;
 

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_keep_the_wire_format_of_6d73180() {
+    fn requests_keep_their_wire_format() {
         round_trip::<PrepareBootstrap>(r#"{"Found":{"servers":[1,18446744073709551615]}}"#);
         round_trip::<CommitBootstrap>(r#"{"Begin":{"servers":[1]}}"#);
         round_trip::<MetaMembers>(r#""Members""#);

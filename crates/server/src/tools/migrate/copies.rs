@@ -285,11 +285,7 @@ mod tests {
     #[test]
     fn the_raft_log_tells_which_copy_has_missed_deletes() {
         let with = |index: Option<u64>, acks, messages| {
-            let log = index.map(|index| {
-                let mut log = LogPosition::default();
-                log.index = index;
-                log
-            });
+            let log = index.map(|index| LogPosition { term: 0, index });
             copy(1, 100, 5, true).map(|copy| CopySummary {
                 messages,
                 log,

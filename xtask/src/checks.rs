@@ -44,7 +44,15 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     let mut steps = Steps::default();
     let mut background = Vec::new();
     let suite = steps.build(workspace, Selection::Verify);
-    let suite = suite.map(|suite| if is_full { suite } else { suite.without_slowest() });
+    let mut suite = suite.map(|suite| if is_full { suite } else { suite.without_slowest() });
+    if let skipped @ Some(_) = suite.as_mut().and_then(Suite::skip_missing_stores) {
+        steps.run("stores of the releases", || {
+            Ok(Outcome {
+                skipped,
+                ..Outcome::default()
+            })
+        });
+    }
     if let Some(suite) = &suite {
         let seeds = sim::default_seeds(workspace);
         let seeds = child::in_background(Priority::Lowest, move || cargo::counted(&mut seeds?));

@@ -34,6 +34,9 @@ use crate::{cargo, clients, venv};
 /// Tests that start servers mostly wait, so this many run on each core.
 const SERVER_TESTS_PER_CORE: usize = 2;
 
+/// The full sets of stores that the releases have written.
+const RELEASE_STORES: &str = "../shared/compat";
+
 /// Prefixes of the tests that compute for long and have no deadline. They get the CPU time that the other tests leave.
 const COMPUTE_ONLY: &[&str] = &[
     "absences ",
@@ -173,6 +176,21 @@ impl Suite {
         self.tests
             .retain(|test| test.ignored.as_deref() != Some("slowest"));
         self
+    }
+
+    /// Leaves out the tests that open the stores of the releases if those are missing, and returns the reason. They lie outside
+    /// the repository, so most checkouts lack them.
+    pub(crate) fn skip_missing_stores(&mut self) -> Option<String> {
+        let folder = self.workspace.root.join(RELEASE_STORES);
+        if std::env::var_os("NATTERJACK_RELEASE_STORES").is_some() || folder.is_dir() {
+            return None;
+        }
+        let needs_them = |reason: &str| reason.ends_with("the stores of the releases");
+        self.tests
+            .retain(|test| !test.ignored.as_deref().is_some_and(needs_them));
+        Some(format!(
+            "{RELEASE_STORES} is missing; those of tests/stores are still opened"
+        ))
     }
 
     /// Runs all tests of `selection`.

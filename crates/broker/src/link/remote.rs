@@ -146,7 +146,7 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
 )]
 pub struct TooOld(pub String);
 
-/// Refuses a route or gateway from a Natterjack server that is [`TooOld`], which shows in that it enforces no grants.
+/// Refuses a route or gateway from a Natterjack server that is [`TooOld`]. Such a server does not announce `nj_grants`.
 pub(crate) fn check_version(info: &RouteInfo) -> Result<(), Refused> {
     if info.is_natterjack() && !info.nj_grants {
         let error = TooOld(info.server_name.clone());

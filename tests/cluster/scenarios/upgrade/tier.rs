@@ -69,7 +69,7 @@ impl Tiered {
         Ok(Self { js, publisher })
     }
 
-    /// Waits until the leader has offloaded a message that is yet to be published, and reads all up to that.
+    /// Waits until the stream's next message is published and offloaded, then reads all messages up to it.
     pub(super) async fn offloads_and_reads(&self) -> Outcome {
         let next = last_seq(&self.js).await? + 1;
         let is_offloaded =

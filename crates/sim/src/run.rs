@@ -41,7 +41,7 @@ const RESTORE_EVERY: u64 = 5;
 const LONG_ABSENCE_EVERY: u64 = 128;
 /// One in this many seeds begins with power cuts during elections.
 const INTERRUPTED_ELECTIONS_EVERY: u64 = 16;
-/// A probe follows one in this many ordinary seeds. It shares no factor with the number of probes.
+/// A probe follows one in this many ordinary seeds.
 const PROBE_EVERY: u64 = 5;
 /// Publishers per stream. With a busy operator one is enough, which halves the time of a run.
 const PUBLISHERS: u64 = 3;
@@ -107,7 +107,7 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
 pub fn run_in(mix: Mix, seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let mut report = run_alone(mix, seed, pace, keeps_trace);
     if mix == Mix::Ordinary && seed.is_multiple_of(PROBE_EVERY) && report.violation.is_none() {
-        let probe = run_alone(Mix::Probes, seed, pace, keeps_trace);
+        let probe = run_alone(Mix::Probes, seed / PROBE_EVERY, pace, keeps_trace);
         report.violation = probe.violation;
         report.trace.extend(probe.trace);
     }

@@ -10,6 +10,7 @@ use natterjack_subject::is_valid_literal;
 
 use super::config::filters;
 use super::machine::filter_set;
+use super::persistence::checkpoint::decode_state;
 use super::persistence::delta::Change;
 use super::persistence::state::State;
 
@@ -37,6 +38,7 @@ impl LastPerSubject {
         match change {
             Change::Deliver { sseq, .. } | Change::Skip { sseq } => self.remove(sseq),
             Change::Reset { .. } => *self = Self::default(),
+            Change::Replace { state } => (_, *self, _) = decode_state(state),
             _ => {}
         }
     }

@@ -135,8 +135,8 @@ impl StreamGroup {
 
     /// Starts a checkpoint of a standalone stream. Nothing may be in flight.
     pub fn start_checkpoint(&mut self) {
-        // The checkpoint includes the rejected changes. If they were also retried, a restart would apply them twice.
-        self.retry_changes.clear();
+        // The checkpoint includes the rejected changes, so a restart would apply a retry twice. But it may fail too.
+        self.drop_rejected_changes();
         let state = self.checkpoint();
         self.stream.store.checkpoint(self.applied, state.into());
     }

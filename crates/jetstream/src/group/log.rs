@@ -238,7 +238,7 @@ impl StreamGroup {
         if let Some(replica) = &mut self.replica {
             changes.splice(0..0, replica.groups.take_records());
         }
-        changes.splice(0..0, std::mem::take(&mut self.retry_changes));
+        self.add_rejected_changes(&mut changes);
         let mut remove = std::mem::take(&mut self.remove);
         remove.append(&mut self.retry_removals);
         self.removal_retry_due = None;

@@ -37,7 +37,7 @@ mod unlogged;
 mod upstream;
 mod views;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{GoTime, versioning};
@@ -173,6 +173,9 @@ pub struct StreamGroup {
     completed: Vec<(Ticket, Outcome)>,
     /// Consumer changes that the log rejected, to be proposed again before later ones.
     retry_changes: Vec<(u32, Vec<u8>)>,
+    /// Consumers of a standalone stream whose rejected changes were dropped. Later changes alone would make a restart
+    /// skip messages, so the next entry has their whole state.
+    incomplete: BTreeSet<u32>,
     /// Removals that the log rejected, for example on a full disk. They are proposed again with the next entry or at
     /// `removal_retry_due`.
     retry_removals: Vec<(u64, u64)>,
@@ -256,6 +259,7 @@ impl StreamGroup {
             deferred: Vec::new(),
             completed: Vec::new(),
             retry_changes: Vec::new(),
+            incomplete: BTreeSet::new(),
             retry_removals: Vec::new(),
             removal_retry_due: None,
             removals: 0,

@@ -5,7 +5,7 @@
 //! proposed until then.
 
 use natterjack_jsapi::{errors, headers};
-use natterjack_store::{EntryBody, LogIndex};
+use natterjack_store::{EntryBody, LogIndex, seeded};
 
 use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
 use crate::command::Command;
@@ -15,8 +15,8 @@ use crate::effect::Effects;
 use crate::stream::header;
 
 /// Maximum memory of a standalone stream's rejected consumer changes, bytes. Its consumers keep delivering on a full
-/// disk; beyond this, their changes become durable only with the next checkpoint.
-const RETRY_BYTES_MAX: usize = 1024 * 1024;
+/// disk; beyond this, their whole state is logged instead.
+pub(super) const RETRY_BYTES_MAX: usize = 1024 * 1024;
 
 impl StreamGroup {
     /// Handles a proposal that the log rejected, and answers its waiting clients.
@@ -125,8 +125,23 @@ impl StreamGroup {
             .iter()
             .map(|item| size_of_val(item).saturating_add(item.1.len()));
         if self.replica.is_none() && sizes.sum::<usize>() > RETRY_BYTES_MAX {
-            self.retry_changes.clear();
+            self.drop_rejected_changes();
         }
+    }
+
+    /// Gives up retrying a standalone stream's rejected changes one by one.
+    pub(super) fn drop_rejected_changes(&mut self) {
+        let ids = self.retry_changes.drain(..).map(|(id, _)| id);
+        self.incomplete
+            .extend(ids.filter(|_| !seeded::has("rejected-changes-forgotten")));
+    }
+
+    /// Puts the rejected changes before the new `changes`, or the whole state in place of both.
+    pub(super) fn add_rejected_changes(&mut self, changes: &mut Vec<(u32, Vec<u8>)>) {
+        changes.splice(0..0, std::mem::take(&mut self.retry_changes));
+        changes.retain(|(id, _)| !self.incomplete.contains(id));
+        let ids = std::mem::take(&mut self.incomplete).into_iter();
+        changes.extend(ids.filter_map(|id| Some((id, self.consumers.replacement(id)?))));
     }
 
     /// Once nothing is in flight, rejects the messages accepted after a rejected one and restores the applied state.

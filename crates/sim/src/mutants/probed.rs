@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 180, description)
+        ..detected(name, 200, description)
     }
 }
 
@@ -86,5 +86,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "release-takes-wanted",
         "deleting a consumer removes messages that another one wants",
+    ),
+    probed(
+        "rejected-changes-forgotten",
+        "a standalone stream logs a consumer's later changes without those that a full disk has refused",
     ),
 ];

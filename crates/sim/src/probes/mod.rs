@@ -4,6 +4,7 @@ mod cluster;
 mod damaged_key;
 mod deletion;
 mod expiry;
+mod full_disk;
 mod handover;
 mod lost_end;
 mod mirror;
@@ -32,10 +33,11 @@ enum Probe {
     Mirror,
     Expiry,
     Release,
+    FullDisk,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 9] = [
+const TURNS: [Probe; 10] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -45,6 +47,7 @@ const TURNS: [Probe; 9] = [
     Probe::Mirror,
     Probe::Expiry,
     Probe::Release,
+    Probe::FullDisk,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -60,6 +63,7 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Mirror => mirror::run(),
         Probe::Expiry => expiry::run(),
         Probe::Release => release::run(),
+        Probe::FullDisk => full_disk::run(),
     };
     checks.record(result.map_err(|why| format!("probe {probe:?}: {why}")));
 }

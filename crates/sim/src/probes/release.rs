@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use natterjack_jetstream::Command;
-use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 use natterjack_store::Seq;
 use natterjack_subject::effort::measure;
@@ -112,18 +111,13 @@ impl Model {
         let (rig, Some(consumer)) = (&mut self.rig, pick(&mut self.consumers)) else {
             return Ok(());
         };
-        let request = br#"{"batch":3,"no_wait":true}"#;
-        rig.group
-            .on_pull(consumer.id, rig.now, b"inbox", request, &mut rig.output);
-        rig.settle()?;
-        let deliveries = std::mem::take(&mut rig.output.deliveries);
-        for subject in deliveries.iter().filter(|_| chance(50)) {
-            let ack = AckSubject::parse(subject).ok_or("a delivery has no ack subject")?;
-            rig.group
-                .on_ack(consumer.id, rig.now, &ack, b"+ACK", None, &mut rig.output);
-            consumer.wanted.remove(&ack.stream_seq);
-        }
-        rig.settle()
+        rig.consume(consumer.id, 3, |seq| {
+            let is_done = chance(50);
+            if is_done {
+                consumer.wanted.remove(&seq);
+            }
+            is_done
+        })
     }
 
     /// Returns the steps of effort that the deletion takes.

@@ -6,6 +6,7 @@ use std::sync::{Arc, mpsc};
 
 use natterjack_jetstream::{Incoming, Now, Proposal, StreamGroup, Verdict};
 use natterjack_jsapi::GoTime;
+use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::disk::sim::{Crash, SimDisk};
@@ -36,6 +37,8 @@ pub(super) struct Rig {
     pub(super) store: Store,
     pub(super) output: Recorder,
     pub(super) now: Now,
+    /// Whether the log refuses every entry.
+    pub(super) is_full: bool,
     created: GoTime,
     log: Log,
     disk: SimDisk,
@@ -76,6 +79,7 @@ impl Rig {
             store,
             output: Recorder::default(),
             now,
+            is_full: false,
             created,
             log,
             disk,
@@ -119,6 +123,9 @@ impl Rig {
         for _ in 0..ROUNDS_MAX {
             let has_more = self.group.run(self.now, &mut self.output, 1024);
             match self.group.take_proposal(self.now) {
+                Some(proposal) if self.is_full => {
+                    self.group.refused(proposal, "no space", &mut self.output);
+                }
                 Some(proposal) => self.commit(proposal)?,
                 None if has_more => {}
                 None => return Ok(()),
@@ -136,6 +143,22 @@ impl Rig {
         receiver.try_recv()??;
         self.group.committed(index, self.now, &mut self.output);
         Ok(())
+    }
+
+    /// Pulls up to `batch` messages of consumer `id`, and acknowledges those that `is_done` picks by their sequence.
+    pub(super) fn consume(&mut self, id: u32, batch: u64, mut is_done: impl FnMut(u64) -> bool) -> Fallible {
+        let request = format!(r#"{{"batch":{batch},"no_wait":true}}"#);
+        self.group
+            .on_pull(id, self.now, b"inbox", request.as_bytes(), &mut self.output);
+        self.settle()?;
+        for subject in std::mem::take(&mut self.output.deliveries) {
+            let ack = AckSubject::parse(&subject).ok_or("a delivery has no ack subject")?;
+            if is_done(ack.stream_seq) {
+                self.group
+                    .on_ack(id, self.now, &ack, b"+ACK", None, &mut self.output);
+            }
+        }
+        self.settle()
     }
 
     /// Lets `ns` pass, and runs the timers that the stream says are due.
@@ -210,6 +233,7 @@ impl Stopped {
             store,
             output,
             now,
+            is_full: false,
             created,
             log,
             disk,

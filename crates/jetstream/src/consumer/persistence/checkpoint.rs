@@ -4,6 +4,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::MsgStore;
 
+use super::delta::Change;
 use crate::clock::Now;
 use crate::codec::{put, put_bytes, take, take_bytes, take_text};
 use crate::consumer::start::LastPerSubject;
@@ -40,6 +41,14 @@ fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> V
     encode_list(last_list, replay_end, &mut out);
     encode_tail(state, &mut out);
     out
+}
+
+/// Reads what [`encode_state`] wrote.
+pub(crate) fn decode_state(mut bytes: &[u8]) -> (State, LastPerSubject, u64) {
+    let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
+    let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
+    decode_tail(&mut bytes, &mut state);
+    (state, last_list, replay_end)
 }
 
 /// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
@@ -111,6 +120,15 @@ impl Consumers {
         })
     }
 
+    /// Encodes one change that stands for all changes of consumer `id` so far.
+    pub(crate) fn replacement(&self, id: u32) -> Option<Vec<u8>> {
+        let consumer = self.get(id)?;
+        let state = encode_state(&consumer.state, &consumer.last_list, consumer.replay_end);
+        let mut out = Vec::new();
+        Change::Replace { state: &state }.encode(&mut out);
+        Some(out)
+    }
+
     /// Appends all logged consumers for a checkpoint.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, u64::from(self.next_id.0));
@@ -154,7 +172,7 @@ pub(crate) fn encode_list(list: &LastPerSubject, replay_end: u64, out: &mut Vec<
     }
 }
 
-pub(crate) fn decode_list(bytes: &mut &[u8]) -> Option<(LastPerSubject, u64)> {
+fn decode_list(bytes: &mut &[u8]) -> Option<(LastPerSubject, u64)> {
     let replay_end = take(bytes)?;
     let mut list = LastPerSubject {
         resume: take(bytes)?,

@@ -65,6 +65,8 @@ pub(crate) enum Change<'a> {
     Finished { id: u64 },
     /// An expired message has a dead letter, although it was not pending.
     Copied { sseq: u64 },
+    /// The whole state as in a checkpoint, in place of changes that never reached the log.
+    Replace { state: &'a [u8] },
 }
 
 fn take(bytes: &mut &[u8]) -> Option<u64> {
@@ -110,6 +112,7 @@ impl Change<'_> {
             } => (27, [id, location_len, bytes.len() as u64]),
             Self::Finished { id } => (28, [id, 0, 0]),
             Self::Copied { sseq } => (29, [sseq, 0, 0]),
+            Self::Replace { state } => (30, [state.len() as u64, 0, 0]),
         };
         out.push(op);
         for field in &fields[..fields_of(op)] {
@@ -121,6 +124,7 @@ impl Change<'_> {
         | Self::Filters { text }
         | Self::Domain { name: text }
         | Self::Block { key: text, .. }
+        | Self::Replace { state: text }
         | Self::Redrive { bytes: text, .. } = self
         {
             out.extend_from_slice(text);
@@ -201,6 +205,7 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
             },
             28 => Change::Finished { id: a },
             29 => Change::Copied { sseq: a },
+            30 => Change::Replace { state: text(a)? },
             _ => return None,
         })
     })

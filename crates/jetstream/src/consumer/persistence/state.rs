@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_ordering::Held;
 
+use super::checkpoint::decode_state;
 use super::delta::Change;
 use super::extras::Extras;
 use super::pending::{Pending, PendingMap};
@@ -76,6 +77,7 @@ impl State {
     /// Applies a change.
     pub(crate) fn apply(&mut self, policy: AckPolicy, change: Change<'_>) {
         match change {
+            Change::Replace { state } => (*self, ..) = decode_state(state),
             Change::Redrive {
                 id,
                 location_len,

@@ -6,6 +6,7 @@ use natterjack_jsapi::stream::Retention;
 use natterjack_store::LogIndex;
 
 use crate::Command;
+use crate::group::rollback::RETRY_BYTES_MAX;
 use crate::group::tests::{Outcome, SECOND, World};
 use crate::limits::IN_FLIGHT_ENTRIES_MAX;
 use crate::stream::Incoming;
@@ -158,6 +159,21 @@ fn a_later_ack_does_not_skip_a_message_whose_delivery_was_rejected() {
     let (mut world, id, _) = after_rejected_changes();
     world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
     world.settle();
+    let reply = world.fx.deliveries.pop().unwrap().2;
+    world.ack(id, &reply, "+ACK");
+    assert_eq!(recovered_progress(world, id), (3, 1));
+}
+
+#[test]
+fn no_message_is_skipped_after_more_rejected_changes_than_are_kept() {
+    let (mut world, id, _) = after_rejected_changes();
+    world.group.retry_changes.push((id, vec![0; RETRY_BYTES_MAX]));
+    world.group.on_pull(id, world.now, b"in", b"1", &mut world.fx);
+    world.group.run(world.now, &mut world.fx, 10);
+    let proposal = world.group.take_proposal(world.now).unwrap();
+    world.group.proposed(LogIndex(102), proposal);
+    world.group.failed(LogIndex(102), "no space", &mut world.fx);
+    assert!(world.group.retry_changes.is_empty());
     let reply = world.fx.deliveries.pop().unwrap().2;
     world.ack(id, &reply, "+ACK");
     assert_eq!(recovered_progress(world, id), (3, 1));

@@ -232,6 +232,8 @@ pub(super) fn check_creation(
     }
     store_level(&mut config);
     if let Some(existing) = context.streams.config(name) {
+        // A mirror from nats-server or an earlier version may have inherited this from its origin.
+        config.mirror_direct |= existing.mirror_direct;
         // An application does not know the tier that an operator has given its stream.
         return if same(existing, &tier::with_kept(Some(existing), &config)) {
             Ok(Create::Existing)

@@ -138,9 +138,10 @@ fn mirror_origin<'a>(
     if has_smaller_max_msg_size(config, origin) {
         return Err(errors::MIRROR_MAX_MESSAGE_SIZE_TOO_BIG);
     }
-    if config.mirror_direct != origin.allow_direct {
+    // nats-server also turns it on, which would make the origin's reads stale without anybody asking for that.
+    if config.mirror_direct && !origin.allow_direct {
         context.correct("origin stream has direct get set, mirror has it disabled")?;
-        config.mirror_direct = origin.allow_direct;
+        config.mirror_direct = false;
     }
     Ok(())
 }

@@ -199,7 +199,7 @@ fn describe_lost_needed(newest: &newest::Copies, last_file: u64, ids: &[u64]) ->
 
 /// Describes a rollback: the journal ends at LSN `end`, but `WITNESS` recorded a later frame as durable.
 fn describe_lost_end(newest: &newest::Copies, claim: Claim, end: u64) -> Option<String> {
-    (claim.holds(newest) && end < claim.frame).then(|| {
+    ((claim.holds(newest) || claim.outlives(newest)) && end < claim.frame).then(|| {
         format!(
             "journal: it ends with entry {end}, though entry {} was on disk; it was put back to an earlier state, or lost its end",
             claim.frame

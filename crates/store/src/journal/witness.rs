@@ -38,6 +38,12 @@ impl Claim {
         newest.both_intact && newest.record.count <= self.count
     }
 
+    /// Whether the claim is all that is left: `NEWEST` was durable, and has lost both copies. No crash does that, so a
+    /// journal that ends earlier has more likely lost its last files too than freed them.
+    pub(super) const fn outlives(self, newest: &newest::Copies) -> bool {
+        self.count > 0 && newest.record.count == 0
+    }
+
     fn encode(self) -> Vec<u8> {
         let mut out = Encoder::default();
         out.u64(self.count);

@@ -29,6 +29,8 @@ enum Accident {
     PowerCut,
     LostJournalFile,
     LostJournal,
+    /// The last journal files, and `NEWEST`, which names them.
+    LostNewestFiles,
     OldJournal,
     CorruptJournal,
     CorruptCheckpoints,
@@ -39,10 +41,11 @@ enum Accident {
     Stranger,
 }
 
-const ACCIDENTS: [Accident; 10] = [
+const ACCIDENTS: [Accident; 11] = [
     Accident::PowerCut,
     Accident::LostJournalFile,
     Accident::LostJournal,
+    Accident::LostNewestFiles,
     Accident::OldJournal,
     Accident::CorruptJournal,
     Accident::CorruptCheckpoints,
@@ -236,6 +239,11 @@ impl World {
                 self.replace(path, &content);
             }
             (Accident::LostJournal, _) => self.disk.remove_dir_all(Path::new(JOURNAL)).unwrap(),
+            (Accident::LostNewestFiles, Some((first, _))) => {
+                let later = journal.iter().filter(|(path, _)| path >= first);
+                later.for_each(|(path, _)| self.disk.remove(path).unwrap());
+                self.disk.remove(&Path::new(JOURNAL).join("NEWEST")).unwrap();
+            }
             (Accident::OldJournal, _) => {
                 let files = self.files(Path::new(JOURNAL), "");
                 files.iter().for_each(|(path, _)| self.disk.remove(path).unwrap());

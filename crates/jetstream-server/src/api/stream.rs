@@ -61,8 +61,11 @@ impl StreamApiRequest {
         if params.deleted_details {
             let bytes_each = info.state.last_seq.to_string().len() + 1;
             let runs = cx.group.store().deleted(DELETED_BYTES_MAX / bytes_each);
+            // The store cannot tell a short gap, as after two losses in a row, from deletions.
+            let gaps = info.state.gaps().to_vec();
             info.state.deleted = runs
                 .iter()
+                .filter(|(first, _)| gaps.iter().all(|gap| gap.first_seq != first.0))
                 .flat_map(|(first, count)| first.0..first.0 + count)
                 .collect();
         }

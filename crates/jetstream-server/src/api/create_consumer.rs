@@ -11,13 +11,13 @@
 //! 7. If another server serves the consumer, that server builds the consumer's info.
 //! 8. The stream's leader responds.
 //!
-//! A leader that is deposed before step 6 drops the request, and the client retries.
+//! A leader that is deposed before step 5 refuses the request. Until step 6 it drops it, since the entry may still be committed.
 
 use std::sync::Arc;
 
 use natterjack_grants::{Caller, Existing};
 use natterjack_jetstream::{Admitted, Command, Form, Outcome, StreamGroup, check_form};
-use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest, DeliverPolicy};
+use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest};
 use natterjack_jsapi::extensions::publish_limits::with_dead_letter;
 use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER, OWNER, POLICY_PREFIX};
 use natterjack_jsapi::{ApiCall, ApiError, errors};
@@ -269,7 +269,7 @@ impl ConsumerCreation {
             self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }
         let is_new = cx.group.consumers().lookup(&requested).is_none();
-        if is_new && params.config.deliver_policy == DeliverPolicy::LastPerSubject {
+        if is_new && cx.group.reads_latest_values(&params.config) {
             cx.group.check_subject_list(cx.read_mode())?;
         }
         let limits = self.api.account.consumer_limits(&cx.group, &params.config)?;

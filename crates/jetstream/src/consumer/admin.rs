@@ -178,6 +178,7 @@ impl Consumers {
         // A reset is the remedy for messages that were given up, so it ends their finding.
         consumer.ack_counts.last_given_up_ns = 0;
         consumer.last_list = LastPerSubject::default();
+        consumer.overwritten = super::overwritten::Overwritten::default();
         consumer.held_pending = None;
         consumer.redeliver.clear();
         consumer.redeliver_set.clear();

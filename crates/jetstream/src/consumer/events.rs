@@ -132,6 +132,7 @@ impl Consumers {
             let Some(consumer) = self.local_mut(id) else {
                 continue;
             };
+            consumer.purge_overwritten(purged);
             match (purged, first_remaining) {
                 (Some(purged), Some(first_remaining)) if consumer.filters_within(purged) => {
                     consumer.skip_to_keeping_pending(first_remaining, now)

@@ -13,6 +13,7 @@ use natterjack_subject::{Filter, FilterSet};
 use super::cold::ColdWait;
 use super::config::{filters, sample_percent};
 use super::deliver::RepairWait;
+use super::overwritten::Overwritten;
 use super::persistence::delta::Change;
 use super::persistence::state::State;
 use super::pull::WaitingPull;
@@ -65,6 +66,7 @@ pub struct Consumer {
     pub(crate) filters: FilterSet,
     pub(crate) state: State,
     pub(crate) last_list: LastPerSubject,
+    pub(super) overwritten: Overwritten,
     /// Messages that a mirror or source skipped when it reconnected, without confirming that its copies are durable.
     /// They count as acknowledged at its next flow control reply.
     pub(crate) unconfirmed_copies: Vec<u64>,
@@ -203,6 +205,7 @@ impl Consumer {
             created: parts.created,
             state: parts.state,
             last_list: parts.last_list,
+            overwritten: Overwritten::default(),
             unconfirmed_copies: Vec::new(),
             names: Arc::clone(names),
             ack_prefix,
@@ -303,7 +306,9 @@ impl Consumer {
             .last_list
             .seqs
             .iter()
-            .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
+            .filter(|s| {
+                **s < from.0 && (is_stored(store, Seq(**s)) || self.overwritten.evicted(**s).is_some())
+            })
             .count();
         self.num_pending = after_cursor
             .saturating_add(listed as u64)

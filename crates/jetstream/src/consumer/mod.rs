@@ -10,6 +10,7 @@ mod events;
 mod ids;
 mod machine;
 pub(crate) mod outgoing;
+mod overwritten;
 mod persistence;
 mod priority;
 mod pull;
@@ -77,6 +78,7 @@ pub struct Consumers {
     unfiltered: Vec<u32>,
     /// Consumers that have or had `natterjack.*` settings.
     with_settings: BTreeSet<u32>,
+    watchers: overwritten::Watchers,
     /// Consumers whose pending messages may no longer match their filters, after a filter update.
     stale_pending: BTreeSet<u32>,
     /// Consumers that have met an offloaded message since the last fetch.
@@ -323,6 +325,7 @@ impl Consumers {
     }
 
     fn index(&mut self, consumer: &Consumer) {
+        self.watchers.add(consumer);
         self.with_settings
             .extend(consumer.tracker.as_ref().map(|_| consumer.id));
         if consumer.filters.is_all() {
@@ -344,6 +347,7 @@ impl Consumers {
             self.unfiltered.retain(|u| *u != id);
         }
         self.with_settings.remove(&id);
+        self.watchers.remove(id);
     }
 
     /// Updates the configuration of a consumer. Returns whether its filters changed.

@@ -200,8 +200,12 @@ impl Consumer {
         if self.tracker.is_some() {
             self.forget_expired(sseq);
         }
+        if self.overwritten.evicted(sseq).is_some() {
+            return;
+        }
         if let Ok(at) = self.last_list.seqs.binary_search(&sseq) {
             self.last_list.seqs.remove(at);
+            self.overwritten.forget(sseq);
             self.num_pending = self.num_pending.saturating_sub(1);
             return;
         }
@@ -255,7 +259,9 @@ impl Consumer {
         }
         self.redeliver.retain(|s| *s >= from);
         self.redeliver_set = self.redeliver_set.split_off(&from);
-        self.last_list.seqs.retain(|s| *s >= from);
+        self.last_list
+            .seqs
+            .retain(|s| *s >= from || self.overwritten.evicted(*s).is_some());
     }
 
     /// Whether the consumer's filters are all subsets of `filter`.

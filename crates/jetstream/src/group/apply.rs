@@ -69,6 +69,13 @@ impl StreamGroup {
             Vec::new()
         };
         removed.watch(&previous);
+        if self.stream.config.max_msgs_per_subject > 0
+            && !self.removes_on_ack()
+            && !self.skips_consumer_events()
+        {
+            self.consumers
+                .copy_initial_values(batch, self.stream.store.as_mut());
+        }
         self.stream
             .store
             .append(entry, &mut removed.listener(&self.consumers));
@@ -134,6 +141,7 @@ impl StreamGroup {
                 self.consumers.count_expired(one.0.0, &one.1, fx);
             }
             let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1 || removed.is_partial());
+            self.consumers.on_evicted(one.0);
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);
         }
         self.recount_if_partial(removed, now);

@@ -11,13 +11,14 @@
 
 use std::collections::BTreeSet;
 
-use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::stream::Retention;
 
 use super::{Outcome, StreamGroup};
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::CONSUMER_DELETED;
+use crate::consumer::config::is_ordered_reader;
 use crate::effect::Effects;
 
 /// Minimum time between two batches, nanoseconds.
@@ -64,12 +65,17 @@ impl StreamGroup {
         self.replica.as_ref().is_some_and(|replica| replica.leads)
             && self.stream.config.retention == Retention::Limits
             && self.interest_proposals == 0
-            && config.mem_storage
-            && config.durable_name.is_empty()
-            && config.num_replicas <= 1
-            && config.ack_policy == AckPolicy::None
-            && !config.direct
-            && !config.sourcing
+            && is_ordered_reader(config)
+    }
+
+    /// Whether clients take what a new consumer with `config` delivers for the latest values, or for a key's whole history.
+    #[must_use]
+    pub fn reads_latest_values(&self, config: &ConsumerConfig) -> bool {
+        match config.deliver_policy {
+            DeliverPolicy::LastPerSubject => true,
+            DeliverPolicy::All => self.stream.config.max_msgs_per_subject > 0 && is_ordered_reader(config),
+            _ => false,
+        }
     }
 
     /// Whether consumer `id` is a reader that other servers do not know yet.

@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 200, description)
+        ..detected(name, 220, description)
     }
 }
 
@@ -90,5 +90,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "rejected-changes-forgotten",
         "a standalone stream logs a consumer's later changes without those that a full disk has refused",
+    ),
+    probed(
+        "overwritten-skipped",
+        "a watcher skips an initial value that is overwritten before its delivery",
     ),
 ];

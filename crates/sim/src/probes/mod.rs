@@ -13,6 +13,7 @@ mod recorder;
 mod release;
 mod rig;
 mod stranger;
+mod watcher;
 
 use std::error::Error;
 use std::sync::Arc;
@@ -34,10 +35,11 @@ enum Probe {
     Expiry,
     Release,
     FullDisk,
+    Watcher,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 10] = [
+const TURNS: [Probe; 11] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -48,6 +50,7 @@ const TURNS: [Probe; 10] = [
     Probe::Expiry,
     Probe::Release,
     Probe::FullDisk,
+    Probe::Watcher,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -64,6 +67,7 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Expiry => expiry::run(),
         Probe::Release => release::run(),
         Probe::FullDisk => full_disk::run(),
+        Probe::Watcher => watcher::run(),
     };
     checks.record(result.map_err(|why| format!("probe {probe:?}: {why}")));
 }

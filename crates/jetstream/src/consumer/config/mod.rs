@@ -23,6 +23,17 @@ use policy::{check_flow_ack, check_groups, check_start};
 
 /// Minimum `idle_heartbeat`.
 const HEARTBEAT_MIN: Nanos = Nanos::from_millis(100);
+
+/// Whether `config` is that of a client's ordered consumer, as watchers and lists of keys use it.
+pub(crate) fn is_ordered_reader(config: &ConsumerConfig) -> bool {
+    config.mem_storage
+        && config.durable_name.is_empty()
+        && config.num_replicas <= 1
+        && config.ack_policy == AckPolicy::None
+        && !config.direct
+        && !config.sourcing
+}
+
 /// Limits of the server and the account.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {

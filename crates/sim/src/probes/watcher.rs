@@ -1,0 +1,63 @@
+//! A watcher's first deliveries are the bucket as it was at the watcher's creation, whatever is written meanwhile. Clients
+//! count them, and take a key that is not among them for absent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_jetstream::Command;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+use natterjack_jsapi::stream::StreamConfig;
+
+use super::Fallible;
+use super::rig::{Rig, START, standalone};
+use crate::healing::require;
+use crate::time::{chance, pick, random};
+
+const KEYS: u64 = 12;
+
+/// Writes some keys in one entry, and records their sequences.
+fn put(rig: &mut Rig, latest: &mut BTreeMap<u64, u64>) -> Fallible {
+    for _ in 0..=random(6) {
+        let key = random(KEYS);
+        latest.insert(key, rig.publish(&format!("s1.key.{key}"), "value")?);
+    }
+    rig.settle()
+}
+
+pub(super) fn run() -> Fallible {
+    let config = StreamConfig {
+        max_msgs_per_subject: pick([1, 1, 2, 3]).unwrap_or(1),
+        ..standalone(1).config()
+    };
+    let (mut rig, mut latest) = (Rig::create(config, START)?, BTreeMap::new());
+    for _ in 0..=random(8) {
+        put(&mut rig, &mut latest)?;
+    }
+    let id = rig.create_consumer(ConsumerConfig {
+        name: "watcher".into(),
+        deliver_policy: DeliverPolicy::LastPerSubject,
+        filter_subject: "s1.key.*".into(),
+        ack_policy: AckPolicy::None,
+        mem_storage: true,
+        max_deliver: -1,
+        max_waiting: 1,
+        ..ConsumerConfig::default()
+    })?;
+    let mut initial = BTreeSet::from_iter(latest.values().copied());
+    while let Some(&next) = initial.first() {
+        if chance(70) {
+            put(&mut rig, &mut latest)?;
+        } else if chance(20) {
+            // An erased value is never delivered.
+            let seq = pick(latest.values().copied()).unwrap_or(next);
+            rig.group.propose(Command::Delete { seq, erase: true }, None);
+            rig.settle()?;
+            initial.remove(&seq);
+        } else {
+            let mut delivered = None;
+            rig.consume(id, 1, |seq| delivered.replace(seq).is_some())?;
+            let why = format!("a watcher gets {delivered:?} instead of its initial value {next}");
+            require(delivered == initial.pop_first(), &why)?;
+        }
+    }
+    Ok(())
+}

@@ -45,10 +45,12 @@ struct PeerState {
 impl PeerState {
     fn is_online(&self, now: Duration) -> bool {
         let is_available = !self.is_stopped && !self.is_foreign && !self.heartbeat.is_leaving;
-        is_available
-            && self
-                .last_seen
-                .is_some_and(|at| now.saturating_sub(at) <= self.election_timeout.max(OFFLINE_TIMEOUT))
+        is_available && self.last_seen.is_some() && !self.is_silent(now)
+    }
+
+    fn is_silent(&self, now: Duration) -> bool {
+        self.last_seen
+            .is_some_and(|at| now.saturating_sub(at) > self.election_timeout.max(OFFLINE_TIMEOUT))
     }
 }
 
@@ -94,6 +96,10 @@ impl Directory {
     /// Whether `id` has sent a heartbeat recently, and is not known to have stopped.
     pub(super) fn is_online(&self, id: ServerId, now: Duration) -> bool {
         self.servers.get(&id).is_some_and(|peer| peer.is_online(now))
+    }
+
+    pub(super) fn is_silent(&self, id: ServerId, now: Duration) -> bool {
+        self.servers.get(&id).is_some_and(|peer| peer.is_silent(now))
     }
 
     pub(super) fn claims_lead(&self, id: ServerId, group: u64, now: Duration) -> bool {

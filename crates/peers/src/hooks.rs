@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use natterjack_broker::link::ServerLink;
 use natterjack_broker::link::raft_channel::{Identity, Path, PeerHooks};
 use natterjack_net::listen;
+use natterjack_raft::member::server_id;
 
 use super::{LostHubGuard, Peers};
 
@@ -28,6 +29,11 @@ impl PeerHooks for Peers {
         servers
             .filter(|peer| peer.is_online && peer.has_jetstream && peer.cluster == cluster)
             .count()
+    }
+
+    fn is_silent(&self, name: &str) -> bool {
+        let now = self.now();
+        self.directory.lock().is_silent(server_id(name), now)
     }
 
     fn on_discovered(self: Arc<Self>, name: &str, paths: Vec<Path>) {

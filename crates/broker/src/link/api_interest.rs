@@ -8,6 +8,7 @@ use natterjack_jsapi::subjects::API_PREFIX;
 
 /// Every server's JetStream API subscribes to this.
 pub(crate) const API: &[u8] = b"$JS.API.>";
+pub(crate) const DIRECT_GET_PREFIX: &[u8] = b"$JS.API.DIRECT.GET.";
 /// Pulls and direct gets. A route announces these when a client subscribes to [`API`].
 pub(crate) const STREAM_REQUESTS: [&[u8]; 2] = [b"$JS.API.CONSUMER.MSG.NEXT.>", b"$JS.API.DIRECT.GET.>"];
 /// A gateway announces this while its cluster has a subscriber to [`API`] that may want pulls and direct gets. Unlike

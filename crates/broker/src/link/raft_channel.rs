@@ -31,6 +31,9 @@ pub trait PeerHooks: Debug + Send + Sync {
     /// Number of online JetStream servers in `cluster`, including this one.
     fn online_servers(&self, cluster: &str) -> usize;
 
+    /// Whether the JetStream server `name` was online, and has fallen silent.
+    fn is_silent(&self, name: &str) -> bool;
+
     /// Records that a route or gateway announced the server `name`, and dials it by `paths`.
     fn on_discovered(self: Arc<Self>, name: &str, paths: Vec<Path>);
 

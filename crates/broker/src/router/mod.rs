@@ -338,22 +338,33 @@ impl Dispatcher {
         let count = queue.members.len();
         let start = self.pick_queue_member(queue, message);
         let mut members = (0..count).map(|n| &queue.members[(start + n) % count].0);
+        let mut deliver = |this: &mut Self, member: &Arc<Sub>| {
+            !this.is_silent_replica(member, to) && this.deliver_to_sub(member, message, to, encoded)
+        };
         if self.account.gateways.get().is_none() {
-            return members.any(|member| self.deliver_to_sub(member, message, to, encoded));
+            return members.any(|member| deliver(self, member));
         }
         let mut gateway_members = Vec::new();
         for member in members {
             if let Target::Gateway(remote) = &member.target {
                 gateway_members.push((remote.gateway.conn.round_trip_ns.load(Ordering::Relaxed), member));
-            } else if self.deliver_to_sub(member, message, to, encoded) {
+            } else if deliver(self, member) {
                 return true;
             }
         }
         // Without a member in this cluster, the nearest cluster with one gets it.
         gateway_members.sort_unstable_by_key(|(round_trip_ns, _)| *round_trip_ns);
-        gateway_members
-            .iter()
-            .any(|(_, member)| self.deliver_to_sub(member, message, to, encoded))
+        gateway_members.iter().any(|(_, member)| deliver(self, member))
+    }
+
+    /// Whether `to` is a direct get, and `member` on a server that does not answer. Its route stays open for much longer.
+    fn is_silent_replica(&self, member: &Sub, to: &[u8]) -> bool {
+        let Target::Route(remote) = &member.target else {
+            return false;
+        };
+        let peers = self.broker.peers.get();
+        to.starts_with(crate::link::api_interest::DIRECT_GET_PREFIX)
+            && peers.is_some_and(|peers| peers.is_silent(&remote.route.remote_name))
     }
 
     /// Chooses the first queue member to try, uniformly across the cluster unless a local service is preferred. Members

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use natterjack_jsapi::{ApiCall, errors};
 
-use super::calls::{check_before_api_level, check_body, is_clustered_only, is_step_down};
+use super::calls::{check_before_api_level, check_body, is_clustered_only};
 use super::{ApiTask, Request};
 use crate::directory::{MetaDirectory, StreamDirectory};
 
@@ -51,7 +51,7 @@ impl ApiTask {
                 .is_ok();
         }
         // For a step-down, nats-server checks the stream before the account.
-        if is_step_down(call) {
+        if call.is_step_down() {
             self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
         } else if !is_reset {
             self.respond_error(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);

@@ -21,14 +21,6 @@ pub(super) const fn is_clustered_only(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// Whether `call` is a leader step-down of a stream or consumer.
-pub(super) const fn is_step_down(call: &ApiCall<'_>) -> bool {
-    matches!(
-        call,
-        ApiCall::StreamLeaderStepDown { .. } | ApiCall::ConsumerLeaderStepDown { .. }
-    )
-}
-
 /// A call that the stream's leader forwards to the server that serves the consumer, and answers itself if that is silent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ConsumerCall {

@@ -350,6 +350,15 @@ impl<'a> ApiCall<'a> {
             Responder::MetaLeader | Responder::Subscriber | Responder::Nobody => None,
         }
     }
+
+    /// Whether the call makes the leader of a stream or consumer step down.
+    #[must_use]
+    pub const fn is_step_down(&self) -> bool {
+        matches!(
+            self,
+            Self::StreamLeaderStepDown { .. } | Self::ConsumerLeaderStepDown { .. }
+        )
+    }
 }
 
 /// Why a stream or consumer name is invalid.

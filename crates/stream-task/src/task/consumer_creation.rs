@@ -8,8 +8,9 @@ use natterjack_jetstream::consumer::Consumer;
 use natterjack_jetstream::limits::IN_FLIGHT_ENTRIES_MAX;
 use natterjack_jetstream::{Command, Effects as _, Outcome, StreamGroup};
 use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::errors;
 
-use super::StreamTask;
+use super::{StreamContext, StreamTask};
 use crate::{Host, Job, Output as _, Reply};
 
 /// Maximum number of concurrent proposals, which leaves room for messages and acks.
@@ -56,10 +57,17 @@ impl<H: Host> Creation<H> {
         }
     }
 
+    /// Sends a temporary error to a client whose request has not started.
+    pub(super) fn refuse(self, cx: &mut StreamContext<H>) {
+        if let Self::Requested(creation) = self {
+            creation.refuse(cx, errors::CLUSTER_NOT_AVAIL);
+        }
+    }
+
     fn start(self, task: &mut StreamTask<H>) {
         match self {
             // A follower's proposal would never end, and would block the queue after the next election.
-            _ if task.cx.is_follower => {}
+            _ if task.cx.is_follower => self.refuse(&mut task.cx),
             Self::Requested(creation) => creation.run(task),
             Self::Lost { name, config, reply } => recreate(task, name, *config, reply),
             Self::Policy => task.propose_policy_update(),
@@ -77,6 +85,13 @@ pub(super) struct CreationQueue<H: Host> {
 }
 
 impl<H: Host> CreationQueue<H> {
+    /// Forgets the proposals in flight, and refuses the waiting requests.
+    pub(super) fn abandon(&mut self, cx: &mut StreamContext<H>) {
+        for creation in std::mem::take(self).waiting {
+            creation.refuse(cx);
+        }
+    }
+
     fn pop_ready(&mut self, group: &StreamGroup) -> Option<Creation<H>> {
         self.waiting
             .pop_front_if(|next| next.may_start(group, &self.in_flight))

@@ -90,7 +90,7 @@ impl<H: Host> StreamTask<H> {
         self.proposals.abandon();
         self.fail_parked_gets();
         self.reads = super::Reads::default();
-        self.creations = super::CreationQueue::default();
+        self.creations.abandon(&mut self.cx);
         let members = stream.all_members();
         if let Log::Member(replication) = &mut self.cx.log {
             drop(replication.driver.suspend(None));

@@ -56,9 +56,9 @@ impl<H: Host> Read<H> {
         match self {
             Self::Job(job) => job.refuse(cx, errors::CLUSTER_NOT_AVAIL),
             Self::DirectGet(get) => get.refuse(cx),
-            Self::Creation(Creation::Requested(creation)) => creation.refuse(cx, errors::CLUSTER_NOT_AVAIL),
-            // None of these waits for a read index.
-            Self::Creation(_) | Self::ListEntry(_) | Self::Pull { .. } => {}
+            Self::Creation(creation) => creation.refuse(cx),
+            // Neither waits for a read index.
+            Self::ListEntry(_) | Self::Pull { .. } => {}
         }
     }
 

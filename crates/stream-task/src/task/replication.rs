@@ -13,7 +13,6 @@ use natterjack_jetstream::{Effects, Now, Outcome, StreamGroup, Ticket};
 use natterjack_raft::member::{Event, NeedsSnapshot, Payload};
 use natterjack_store::EntryBody;
 
-use super::consumer_creation::CreationQueue;
 use super::{Log, StreamContext, StreamTask};
 use crate::{GroupNetwork, Host, Member, Observed, Output as _, ReconcilerStep, StreamPeers as _};
 
@@ -177,7 +176,7 @@ impl<H: Host> StreamTask<H> {
             .filter(|(_, o)| !matches!(o, Outcome::Failed(_)));
         self.resolve(succeeded);
         self.proposals.abandon();
-        self.creations = CreationQueue::default();
+        self.creations.abandon(&mut self.cx);
         self.run_all_reads();
         self.routing.unwatch_all(&self.cx);
         self.cx.stream.consumers.write().clear();

@@ -328,6 +328,38 @@ async fn batched(client: &Client, seq: u32, commits: bool) -> Outcome<String> {
 
 #[test]
 #[ignore = "slow"]
+fn consumers_are_created_and_deleted_during_step_downs() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster_with(3, "", NO_ELECTIONS).await?;
+        let (client, is_done) = (servers[0].client().await?, Cell::new(false));
+        create(&client, "S", json!({"num_replicas": 3})).await?;
+        let callers = servers.iter().enumerate().map(async |(me, server)| {
+            let client = server.client().await?;
+            info(&client, "S").await?;
+            for n in (0..).take_while(|_| !is_done.get()) {
+                let config = json!({"mem_storage": n % 2 == 0, "ack_policy": "none", "inactive_threshold": 60_000_000_000_u64});
+                let request = json!({"stream_name": "S", "config": config}).to_string();
+                for (call, body) in [("CREATE", request.as_str()), ("DELETE", "")] {
+                    let answer = api(&client, &format!("CONSUMER.{call}.S.c{me}-{n}"), body).await?;
+                    assert!(answer["error"].is_null(), "{answer}");
+                }
+            }
+            Outcome::Ok(())
+        });
+        let operator = async {
+            for _ in 0..6 {
+                info(&client, "S").await?;
+                step_down(&client, "S").await?;
+            }
+            is_done.set(true);
+            Ok(())
+        };
+        try_join(try_join_all(callers), operator).await.map(drop)
+    })
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_atomic_batch_spans_step_downs() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster_with(3, "", NO_ELECTIONS).await?;

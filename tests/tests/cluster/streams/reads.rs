@@ -178,3 +178,34 @@ fn a_replica_without_a_quorum_refuses_reads_unless_they_are_local() -> Outcome {
         await_value(&client, "S", "value").await
     })
 }
+
+#[test]
+#[ignore = "slow"]
+fn no_get_waits_for_a_suspended_replica() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(4, "").await?;
+        create(&servers[0], "S", json!({})).await?;
+        put(&servers[0], "S", "value").await?;
+        let info = api(&servers[0].client().await?, "STREAM.INFO.S", "").await?;
+        let has_name = |n: &usize, name: &Value| *name == format!("n{}", n + 1);
+        let follower = |at: usize| (0..4).find(|n| has_name(n, &info["cluster"]["replicas"][at]["name"]));
+        let replicas = [follower(0), follower(1), Some(leader(&servers, "S").await?)];
+        let outsider = (0..4).find(|n| !replicas.contains(&Some(*n)));
+        let (away, outsider) = replicas[0].zip(outsider).ok_or("no such servers")?;
+        await_value(&servers[away].client().await?, "S", "value").await?;
+        let client = servers[outsider].client().await?;
+        servers[away].signal(Signal::STOP)?;
+
+        // A get is lost only until the silence is noticed.
+        let has_answers = || async {
+            for _ in 0..30 {
+                let answer = tokio::time::timeout(Duration::from_secs(2), get(&client, "S")).await;
+                if !matches!(answer, Ok(Ok(Some(_)))) {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(()))
+        };
+        eventually("30 answers in a row", SOON, has_answers).await
+    })
+}

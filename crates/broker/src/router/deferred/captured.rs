@@ -39,7 +39,14 @@ impl Dispatcher {
         let matched = self.matches(message.subject);
         let deferrals = &self.account.deferrals;
         let may_defer = deferrals.is_active() && message.is_for_routes() && self.trace.is_none();
-        if !may_defer || defer(&mut deferrals.state.lock(), message, &matched) != Deferral::Queued {
+        if !may_defer
+            || defer(
+                &mut deferrals.state.lock(),
+                message,
+                &matched,
+                &self.remote_requester,
+            ) != Deferral::Queued
+        {
             self.deliver_captured(message, ack);
         }
     }

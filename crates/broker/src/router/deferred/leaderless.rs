@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use natterjack_jsapi::ApiCall;
+use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::tokens;
 
@@ -46,6 +48,13 @@ pub(crate) fn consumer_stream(subject: &[u8]) -> Option<&[u8]> {
         count if count >= ACK_TOKENS + 2 => tokens(rest).nth(2),
         _ => None,
     }
+}
+
+/// The stream whose leader answers an API call on `subject`. Not for a step-down, which the next leader must not repeat.
+pub(crate) fn called_stream(subject: &[u8]) -> Option<&[u8]> {
+    let suffix = std::str::from_utf8(subject.strip_prefix(API_PREFIX.as_bytes())?).ok()?;
+    let call = ApiCall::parse(suffix).filter(|call| !call.is_step_down())?;
+    call.responsible_stream().map(str::as_bytes)
 }
 
 /// Whether `sub` may belong to a stream of this cluster or super-cluster.
@@ -106,6 +115,24 @@ pub(crate) fn expects_leader(dispatcher: &Dispatcher, stream: &ReplicatedStream)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_calls_for_a_streams_leader_name_their_stream() {
+        for (call, stream) in [
+            ("CONSUMER.CREATE.S.c.a.b", Some("S")),
+            ("STREAM.PURGE.S", Some("S")),
+            ("STREAM.LEADER.STEPDOWN.S", None),
+            ("STREAM.DELETE.S", None),
+            ("DIRECT.GET.S", None),
+        ] {
+            let subject = format!("{API_PREFIX}{call}");
+            assert_eq!(
+                called_stream(subject.as_bytes()),
+                stream.map(str::as_bytes),
+                "{call}"
+            );
+        }
+    }
 
     #[test]
     fn pulls_and_both_forms_of_acks_name_their_stream() {

@@ -11,6 +11,7 @@ use crate::router::dispatcher::Dispatcher;
 use crate::router::imports::OwnedImportPath;
 use crate::router::message::{Role, Routed, Via, no_responders};
 use crate::router::no_responders::send_no_responders;
+use crate::router::requester::Requester;
 
 #[derive(Debug)]
 enum Source {
@@ -32,13 +33,15 @@ pub(super) struct OwnedMessage {
     source: Source,
     role: Role,
     import_path: Option<Box<OwnedImportPath>>,
+    /// Who has sent an API request that came by a gateway.
+    requester: Requester,
     /// When the wait ends, monotonic nanoseconds.
     pub(super) deadline_ns: u64,
 }
 
 impl OwnedMessage {
     /// Copies `message`, which did not come by a route.
-    pub(super) fn new(message: &Routed<'_>, deadline_ns: u64) -> Self {
+    pub(super) fn new(message: &Routed<'_>, requester: Requester, deadline_ns: u64) -> Self {
         let join = |groups: Queues<'_>| groups.iter().collect::<Vec<_>>().join(&b' ').into();
         Self {
             subject: message.subject.into(),
@@ -57,6 +60,7 @@ impl OwnedMessage {
             import_path: message
                 .import_path
                 .map(|path| Box::new(OwnedImportPath::new(path))),
+            requester,
             deadline_ns,
         }
     }
@@ -68,7 +72,7 @@ impl OwnedMessage {
             .flatten();
         let parts = optional.chain([&self.subject, &self.body]);
         let import_path = self.import_path.as_deref().map_or(0, OwnedImportPath::size);
-        size_of::<Self>() + import_path + parts.map(|part| part.len()).sum::<usize>()
+        size_of::<Self>() + import_path + self.requester.size() + parts.map(|part| part.len()).sum::<usize>()
     }
 
     /// Routes the message, and responds with 503 if there is no subscriber.
@@ -97,6 +101,7 @@ impl OwnedMessage {
         if has_leader {
             dispatcher.account.deferrals.record_pull(&message);
         }
+        dispatcher.remote_requester = self.requester.clone();
         let delivered = dispatcher.route_once(&message);
         let Some(reply) = message.reply.filter(|_| !delivered) else {
             return;

@@ -4,7 +4,8 @@
 //! A leader change starts when the leader's marker subscription is removed (see [`leaderless`]). It ends when the next
 //! leader's marker has arrived and the queue is empty, when no leader is expected any more, or on timeout.
 //!
-//! Publishes are not deferred in a handover that has a [relay](super::relay).
+//! Publishes are not deferred in a handover that has a [relay](super::relay). API calls for the leader are deferred only in a
+//! handover: the old leader can no longer commit them, and the other members do not know yet that they have to keep them.
 //!
 //! A message is deferred for all its subscribers, on the first server of the cluster that it reaches, so no subscriber
 //! receives it twice. That holds for messages from clients, leaf nodes, gateways and imports. In the meantime leaf
@@ -32,6 +33,7 @@ use self::recent_pulls::{Pull, RecentPulls};
 use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use super::relay::is_relay;
+use super::requester::Requester;
 use super::sub::{Sub, SubRef, Target};
 use crate::account::Account;
 use crate::broker::Broker;
@@ -42,6 +44,8 @@ const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
 /// Maximum time that pulls and acks are deferred, enough for an election on slow disks. Go's `Consume` pauses for 30 s
 /// after a 503.
 const CONSUMER_WAIT_NS: u64 = 20_000_000_000;
+/// How long after the start of a handover API calls are deferred, nanoseconds. The members then keep them, as in an election.
+const CALL_WAIT_NS: u64 = 2_000_000_000;
 /// Memory limit for the deferred messages of one account.
 const BYTES_MAX: usize = 32 << 20;
 
@@ -58,9 +62,15 @@ struct LeaderChange {
     elected: Arc<Notify>,
     /// Whether a publish was deferred, which later ones must not overtake.
     has_publishes: bool,
+    /// Whether the old leader has withdrawn its marker itself.
+    is_handover: bool,
 }
 
 impl LeaderChange {
+    const fn defers_calls(&self, now_ns: u64) -> bool {
+        self.is_handover && now_ns < self.since_ns + CALL_WAIT_NS
+    }
+
     /// Whether to defer a publish with the subscribers `matched`. Only a publish that expects an ack may delay ordinary
     /// subscribers, and only early in the change. Subscriptions created during the change count as the new leader's, so
     /// that nothing overtakes the queue.
@@ -194,22 +204,19 @@ impl Deferrals {
                 _ => false,
             };
             let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().for_stream(name, clock::mono()));
-            self.begin(
-                &mut self.state.lock(),
-                dispatcher,
-                stream,
-                lost_pulls.unwrap_or_default(),
-            );
+            self.begin(&mut self.state.lock(), dispatcher, stream, lost_pulls);
         }
     }
 
+    /// Starts a leader change. `lost_pulls` is `None` in a handover.
     fn begin(
         &self,
         state: &mut State,
         mut dispatcher: Dispatcher,
         stream: Arc<ReplicatedStream>,
-        lost_pulls: Vec<Pull>,
+        lost_pulls: Option<Vec<Pull>>,
     ) {
+        let (is_handover, lost_pulls) = (lost_pulls.is_none(), lost_pulls.unwrap_or_default());
         let name = stream.name.as_bytes();
         if state.changes.contains_key(name) {
             // The new leader crashed before the previous leader change had ended. Its pulls are recovered in a task,
@@ -230,6 +237,7 @@ impl Deferrals {
             retained_subs: Vec::new(),
             elected: Arc::clone(&elected),
             has_publishes: false,
+            is_handover,
         };
         state.changes.insert(name.into(), change);
         self.is_active.store(true, Ordering::Release);
@@ -258,7 +266,12 @@ impl Dispatcher {
         // Checked after matching, because a change starts before the leader's subscriptions are removed.
         let deferrals = &self.account.deferrals;
         if deferrals.is_active() {
-            let deferral = defer(&mut deferrals.state.lock(), message, &matched);
+            let deferral = defer(
+                &mut deferrals.state.lock(),
+                message,
+                &matched,
+                &self.remote_requester,
+            );
             match deferral {
                 Deferral::Queued => return true,
                 Deferral::Needless => {}
@@ -296,9 +309,9 @@ impl Dispatcher {
             &mut state,
             Self::new(&self.broker, &self.account),
             stream,
-            Vec::new(),
+            Some(Vec::new()),
         );
-        defer(&mut state, message, &MatchSet::default()) == Deferral::Queued
+        defer(&mut state, message, &MatchSet::default(), &self.remote_requester) == Deferral::Queued
     }
 }
 
@@ -315,15 +328,25 @@ enum Deferral {
 }
 
 /// Queues `message` if its stream is between two leaders and there is room.
-fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) -> Deferral {
-    let has_room = state.bytes < BYTES_MAX;
-    let Some(change) = state.change_for(message.subject) else {
+fn defer(
+    state: &mut State,
+    message: &Routed<'_>,
+    matched: &MatchSet<SubRef>,
+    requester: &Requester,
+) -> Deferral {
+    let (has_room, now_ns) = (state.bytes < BYTES_MAX, clock::mono());
+    let called = leaderless::called_stream(message.subject);
+    let change = match called {
+        Some(name) => state
+            .changes
+            .get_mut(name)
+            .filter(|change| change.defers_calls(now_ns)),
+        None => state.change_for(message.subject),
+    };
+    let Some(change) = change else {
         return Deferral::Needless;
     };
-    let (now_ns, is_publish) = (
-        clock::mono(),
-        leaderless::consumer_stream(message.subject).is_none(),
-    );
+    let is_publish = called.is_none() && leaderless::consumer_stream(message.subject).is_none();
     if is_publish && !change.should_defer(message.reply.is_some(), matched, now_ns) {
         return Deferral::Needless;
     }
@@ -336,12 +359,13 @@ fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) ->
         };
     }
     change.has_publishes |= is_publish;
-    let wait_ns = if is_publish {
-        PUBLISH_WAIT_NS
-    } else {
-        CONSUMER_WAIT_NS
+    let deadline_ns = match called {
+        // For all calls the same, so that they stay in order.
+        Some(_) => change.since_ns + CALL_WAIT_NS,
+        None if is_publish => now_ns + PUBLISH_WAIT_NS,
+        None => now_ns + CONSUMER_WAIT_NS,
     };
-    let message = OwnedMessage::new(message, now_ns + wait_ns);
+    let message = OwnedMessage::new(message, requester.clone(), deadline_ns);
     let size = message.size();
     change.messages.push_back(message);
     state.bytes += size;
@@ -378,7 +402,7 @@ mod tests {
             &mut deferrals.state.lock(),
             Dispatcher::new(&broker, &account),
             Arc::new(stream),
-            Vec::new(),
+            None,
         );
         let body = vec![0; BYTES_MAX];
         let publish = Routed {
@@ -422,7 +446,7 @@ mod tests {
         };
         account.subscribe(&Sub::service(b"inbox", Arc::<Client>::clone(&client)));
         account.subscribe(&Sub::service(pull.subject, Arc::new(Leader)));
-        OwnedMessage::new(&pull, 0).route(&mut Dispatcher::new(&broker, &account), true);
+        OwnedMessage::new(&pull, Requester::Unknown, 0).route(&mut Dispatcher::new(&broker, &account), true);
         let recent = deferrals.recent_pulls.lock().for_stream(b"S", 0);
         for lost_pulls in [Vec::new(), recent] {
             let dispatcher = Dispatcher::new(&broker, &account);
@@ -430,7 +454,7 @@ mod tests {
                 &mut deferrals.state.lock(),
                 dispatcher,
                 Arc::clone(&stream),
-                lost_pulls,
+                Some(lost_pulls),
             );
         }
         let ended = tokio::time::timeout(std::time::Duration::from_secs(30), client.0.notified());

@@ -11,7 +11,6 @@ use natterjack_jsapi::{ApiCall, errors};
 use natterjack_net::clock;
 use natterjack_raft::member::Status;
 
-use crate::api::calls::is_step_down;
 use crate::api::{ApiTask, Request};
 use crate::reconcile::node::ClusterNode;
 
@@ -37,7 +36,7 @@ impl ApiTask {
     /// Returns the group responsible for `call`, if this server is a member of it and knows of no live leader.
     fn electing(&self, node: &ClusterNode, call: &ApiCall<'_>) -> Option<Electing> {
         // The new leader must not repeat the step-down that caused the election.
-        if is_step_down(call) || node.peers.is_removed() {
+        if call.is_step_down() || node.peers.is_removed() {
             return None;
         }
         let lacks_leader = |status: Status| {

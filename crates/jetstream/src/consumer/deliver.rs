@@ -262,9 +262,6 @@ impl Consumer {
     /// Breaks with the next message of `last_per_subject`, or with `None` while that is repaired or fetched.
     pub(super) fn next_listed(&mut self, now: Now, store: &dyn MsgStore) -> ControlFlow<Option<Message>> {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
-            if let Some(message) = self.overwritten.evicted(sseq) {
-                return ControlFlow::Break(Some(message.clone()));
-            }
             match self.try_load(store, sseq) {
                 Ok(Ok(message)) => return ControlFlow::Break(Some(message)),
                 Ok(Err(LoadError::Lost)) if self.awaits_repair(now, store, &[Seq(sseq)]) => {
@@ -303,6 +300,9 @@ impl Consumer {
     }
 
     fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<NextMessage> {
+        if let Some(message) = self.next_overwritten(store) {
+            return Some(NextMessage { message, count: 1 });
+        }
         if let ControlFlow::Break(listed) = self.next_listed(now, store) {
             return listed.map(|message| NextMessage { message, count: 1 });
         }
@@ -453,8 +453,8 @@ impl Consumer {
             self.num_pending = self.num_pending.saturating_sub(1);
             if self.last_list.seqs.front() == Some(&sseq) {
                 self.last_list.seqs.pop_front();
-                self.overwritten.forget(sseq);
             }
+            self.overwritten.forget(sseq);
             if self.tracker.is_some() {
                 self.lock_key(&next.message);
             }

@@ -101,6 +101,7 @@ impl Consumers {
                     .chain(&consumer.last_list.seqs)
                     .chain(&state.extras().copied),
             );
+            seqs.extend(consumer.overwritten.stored_seqs());
             seqs.extend(state.held.iter().flat_map(|held| held.skipped()));
             seqs.extend(consumer.tracker.iter().flat_map(|tracker| &tracker.expiring));
         }
@@ -132,7 +133,7 @@ impl Consumers {
             let Some(consumer) = self.local_mut(id) else {
                 continue;
             };
-            consumer.purge_overwritten(purged);
+            consumer.overwritten.purge(purged);
             match (purged, first_remaining) {
                 (Some(purged), Some(first_remaining)) if consumer.filters_within(purged) => {
                     consumer.skip_to_keeping_pending(first_remaining, now)

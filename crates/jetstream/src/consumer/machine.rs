@@ -306,12 +306,11 @@ impl Consumer {
             .last_list
             .seqs
             .iter()
-            .filter(|s| {
-                **s < from.0 && (is_stored(store, Seq(**s)) || self.overwritten.evicted(**s).is_some())
-            })
+            .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
             .count();
         self.num_pending = after_cursor
             .saturating_add(listed as u64)
+            .saturating_add(self.overwritten.count())
             .saturating_add(self.reload_tracker(store));
     }
 

@@ -4,10 +4,12 @@
 //! out, the update of another key could take its place, and a list of keys would lack one that has existed all the time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use natterjack_jsapi::consumer::DeliverPolicy;
 use natterjack_store::{Batch, Message, MsgStore, Seq, seeded};
 use natterjack_subject::Filter;
 
@@ -33,31 +35,67 @@ impl Drop for Kept {
     }
 }
 
-/// One watcher's copies by sequence, each with whether the stream has evicted the message.
+/// One watcher's copies, by sequence.
 #[derive(Debug, Default)]
-pub(crate) struct Overwritten(BTreeMap<u64, (Arc<Kept>, bool)>);
+pub(crate) struct Overwritten {
+    /// Of values that have a successor, and are still in their key's history.
+    stored: BTreeMap<u64, Arc<Kept>>,
+    /// Of values that the stream no longer has. They still count as pending.
+    evicted: BTreeMap<u64, Arc<Kept>>,
+}
 
 impl Overwritten {
-    /// Message `seq`, if only its copy is left.
-    pub(super) fn evicted(&self, seq: u64) -> Option<&Message> {
-        let (kept, is_evicted) = self.0.get(&seq)?;
-        is_evicted.then_some(&kept.message)
+    /// Number of values that only this watcher can deliver.
+    pub(super) fn count(&self) -> u64 {
+        self.evicted.len() as u64
+    }
+
+    /// The copied values that the stream still has.
+    pub(super) fn stored_seqs(&self) -> impl Iterator<Item = u64> {
+        self.stored.keys().copied()
+    }
+
+    /// Handles the removal of message `seq` from the stream. Returns whether it is delivered all the same.
+    pub(super) fn on_removed(&mut self, seq: u64) -> bool {
+        self.stored.remove(&seq);
+        self.evicted.contains_key(&seq)
     }
 
     pub(super) fn forget(&mut self, seq: u64) {
-        self.0.remove(&seq);
+        self.stored.remove(&seq);
+        self.evicted.remove(&seq);
+    }
+
+    /// Gives up the evicted values on the subjects of a purge, or all.
+    pub(super) fn purge(&mut self, purged: Option<&Filter>) {
+        self.evicted
+            .retain(|_, kept| purged.is_some_and(|purged| !purged.matches(kept.message.subject())));
     }
 }
 
 impl Consumer {
-    /// Gives up the evicted values on the subjects of a purge, or all.
-    pub(super) fn purge_overwritten(&mut self, purged: Option<&Filter>) {
-        let is_purged = |_: &u64, (kept, is_evicted): &mut (Arc<Kept>, bool)| {
-            *is_evicted && purged.is_none_or(|purged| purged.matches(kept.message.subject()))
-        };
-        for (seq, _) in self.overwritten.0.extract_if(.., is_purged) {
-            self.last_list.remove(seq);
-        }
+    /// The sequences that may have undelivered initial values besides the listed ones. A bucket without history has no list.
+    fn unlisted_initial(&self) -> RangeInclusive<u64> {
+        self.scan_start()..=self.replay_end
+    }
+
+    fn has_initial_values(&self) -> bool {
+        !self.last_list.seqs.is_empty() || !self.unlisted_initial().is_empty()
+    }
+
+    fn awaits_initial(&self, seq: u64, subject: &[u8]) -> bool {
+        self.last_list.seqs.binary_search(&seq).is_ok()
+            || (self.unlisted_initial().contains(&seq) && self.filters.matches(subject))
+    }
+
+    /// The first evicted value, if no stored message comes before it.
+    pub(super) fn next_overwritten(&self, store: &dyn MsgStore) -> Option<Message> {
+        let (seq, kept) = self.overwritten.evicted.first_key_value()?;
+        let unlisted = || Some(store.next_meta(&self.filters, Seq(self.scan_start()))?.seq().0);
+        let stored = self.last_list.seqs.front().copied().or_else(unlisted);
+        stored
+            .is_none_or(|stored| *seq < stored)
+            .then(|| kept.message.clone())
     }
 }
 
@@ -70,7 +108,8 @@ pub(super) struct Watchers {
 
 impl Watchers {
     pub(super) fn add(&mut self, consumer: &Consumer) {
-        if is_ordered_reader(&consumer.config) && !consumer.last_list.seqs.is_empty() {
+        let config = &consumer.config;
+        if config.deliver_policy == DeliverPolicy::LastPerSubject && is_ordered_reader(config) {
             self.ids.insert(consumer.id);
         }
     }
@@ -97,20 +136,21 @@ impl Consumers {
     /// Copies the undelivered initial values that `batch` is about to supersede.
     pub(crate) fn copy_initial_values(&mut self, batch: &Batch, store: &mut dyn MsgStore) {
         let (slots, watchers) = (&mut self.slots, &mut self.watchers);
-        let is_listing = |id: &u32| slots.get(id).is_some_and(|c| !c.last_list.seqs.is_empty());
+        let is_listing = |id: &u32| slots.get(id).is_some_and(|c| c.has_initial_values());
         watchers.ids.retain(is_listing);
         if watchers.ids.is_empty() || seeded::has("overwritten-skipped") {
             return;
         }
-        let superseded = batch.records().filter_map(|(_, r)| store.last_for(r.subject()));
-        for seq in superseded.collect::<BTreeSet<_>>() {
+        let subjects = batch.records().map(|(_, record)| record.subject());
+        let superseded = subjects.filter_map(|subject| Some((store.last_for(subject)?, subject)));
+        for (seq, subject) in superseded.collect::<BTreeMap<_, _>>() {
             let mut copy = None;
             for id in &watchers.ids {
                 if let Some(consumer) = slots.get_mut(id).filter(|c| !c.is_remote)
-                    && consumer.last_list.seqs.binary_search(&seq.0).is_ok()
+                    && consumer.awaits_initial(seq.0, subject)
                     && let Some(kept) = copy.get_or_insert_with(|| watchers.copy(store, seq))
                 {
-                    consumer.overwritten.0.insert(seq.0, (Arc::clone(kept), false));
+                    consumer.overwritten.stored.insert(seq.0, Arc::clone(kept));
                 }
             }
         }
@@ -120,12 +160,11 @@ impl Consumers {
     /// message that was removed in any other way.
     pub(crate) fn on_evicted(&mut self, seq: Seq) {
         for id in &self.watchers.ids {
-            let copy = self
-                .slots
-                .get_mut(id)
-                .and_then(|c| c.overwritten.0.get_mut(&seq.0));
-            if let Some((_, is_evicted)) = copy {
-                *is_evicted = true;
+            if let Some(consumer) = self.slots.get_mut(id)
+                && let Some(kept) = consumer.overwritten.stored.remove(&seq.0)
+            {
+                consumer.last_list.remove(seq.0);
+                consumer.overwritten.evicted.insert(seq.0, kept);
             }
         }
     }

@@ -200,12 +200,11 @@ impl Consumer {
         if self.tracker.is_some() {
             self.forget_expired(sseq);
         }
-        if self.overwritten.evicted(sseq).is_some() {
+        if self.overwritten.on_removed(sseq) {
             return;
         }
         if let Ok(at) = self.last_list.seqs.binary_search(&sseq) {
             self.last_list.seqs.remove(at);
-            self.overwritten.forget(sseq);
             self.num_pending = self.num_pending.saturating_sub(1);
             return;
         }
@@ -259,9 +258,7 @@ impl Consumer {
         }
         self.redeliver.retain(|s| *s >= from);
         self.redeliver_set = self.redeliver_set.split_off(&from);
-        self.last_list
-            .seqs
-            .retain(|s| *s >= from || self.overwritten.evicted(*s).is_some());
+        self.last_list.seqs.retain(|s| *s >= from);
     }
 
     /// Whether the consumer's filters are all subsets of `filter`.

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_jetstream::Command;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::stream::StreamConfig;
+use natterjack_store::Seq;
+use natterjack_subject::FilterSet;
 
 use super::Fallible;
 use super::rig::{Rig, START, standalone};
@@ -43,7 +45,19 @@ pub(super) fn run() -> Fallible {
         ..ConsumerConfig::default()
     })?;
     let mut initial = BTreeSet::from_iter(latest.values().copied());
+    let end = rig.group.state().last_seq;
     while let Some(&next) = initial.first() {
+        let pending = rig
+            .group
+            .consumer_info(id, rig.now)
+            .map_or(0, |info| info.num_pending);
+        let later = rig
+            .group
+            .store()
+            .num_pending(&FilterSet::all(), Seq(end + 1), false)
+            .count;
+        let why = format!("a watcher counts {pending} messages, and has {initial:?} and {later} updates");
+        require(pending == initial.len() as u64 + later, &why)?;
         if chance(70) {
             put(&mut rig, &mut latest)?;
         } else if chance(20) {

@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use natterjack_store::Seq;
 use prost::Message as _;
 
@@ -13,8 +12,6 @@ use crate::manifest::{Manifest, Writer};
 use crate::{Error, names};
 
 const MAGIC: &[u8; 8] = b"NJHEAD01";
-/// Requests at a time while a tier is listed.
-const LISTING_REQUESTS: usize = 16;
 
 /// A head's object. Everything but `content` can be read without the key.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -134,6 +131,11 @@ impl Head {
         !self.is_deleted && !self.content.is_empty()
     }
 
+    pub(crate) fn without_content(mut self) -> Self {
+        self.content = Bytes::new();
+        self
+    }
+
     pub(crate) fn set_content(&mut self, content: &Content, key: Option<&StreamKey>, salt: [u64; 2]) {
         let manifest = &content.manifest;
         (self.saved_seq, self.saved_ns) = (manifest.saved.seq, manifest.saved.time_ns);
@@ -189,7 +191,7 @@ pub(crate) async fn read(bucket: &impl Bucket, folder: &str) -> Result<Option<(H
     }
 }
 
-/// A stream that [`list`] has found.
+/// A stream that [`crate::list`] has found.
 #[derive(Debug)]
 pub struct Found {
     pub folder: String,
@@ -215,67 +217,4 @@ impl Found {
 pub(crate) async fn read_restorable(bucket: &impl Bucket, folder: &str) -> Result<Head, Error> {
     let head = read(bucket, folder).await?.map(|(head, _)| head);
     head.filter(Head::is_restorable).ok_or(Error::NoHead)
-}
-
-/// The subfolders of all `parents`, or only those called `name`.
-async fn children(
-    bucket: &impl Bucket,
-    parents: Vec<String>,
-    name: Option<&str>,
-) -> Result<Vec<String>, Error> {
-    let of = |parent: String| async move {
-        let names = match name {
-            Some(name) => vec![names::escape(name)],
-            None => bucket.list(&parent).await?.folders,
-        };
-        let join = |name: String| {
-            if parent.is_empty() {
-                name
-            } else {
-                format!("{parent}/{name}")
-            }
-        };
-        Ok::<Vec<String>, Error>(names.into_iter().map(join).collect())
-    };
-    stream::iter(parents)
-        .map(of)
-        .buffered(LISTING_REQUESTS)
-        .try_concat()
-        .await
-}
-
-/// The streams that can be restored, ordered by folder. `account` and `name` narrow the search.
-///
-/// # Errors
-/// The bucket fails.
-pub async fn list(
-    bucket: &impl Bucket,
-    account: Option<&str>,
-    name: Option<&str>,
-) -> Result<Vec<Found>, Error> {
-    let accounts = children(bucket, vec![String::new()], account).await?;
-    let mut folders = children(bucket, children(bucket, accounts, name).await?, None).await?;
-    folders.sort_unstable();
-    let find = |folder: String| async move {
-        // A file system may ignore case, and a folder may have been copied.
-        let is_wanted = |head: &Head| {
-            let parent = names::folder(&head.account, &head.stream, "");
-            head.is_restorable() && folder.starts_with(&parent)
-        };
-        let head = match read(bucket, &folder).await {
-            Ok(Some((head, _))) if is_wanted(&head) => Ok(Head {
-                content: Bytes::new(),
-                ..head
-            }),
-            Ok(_) => return Ok(None),
-            Err(Error::CorruptHead) => Err(Error::CorruptHead),
-            Err(error) => return Err(error),
-        };
-        Ok(Some(Found { folder, head }))
-    };
-    let found = stream::iter(folders).map(find).buffered(LISTING_REQUESTS);
-    found
-        .try_filter_map(|found| async { Ok(found) })
-        .try_collect()
-        .await
 }

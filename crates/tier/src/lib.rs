@@ -13,6 +13,7 @@ mod local;
 mod manifest;
 mod names;
 mod piece;
+mod search;
 mod status;
 
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ use futures_util::future::{join, select};
 
 pub use bucket::{Bucket, BucketError, Condition, Listing, Version, without_location};
 pub use deletion::Remains;
-pub use head::{Content, Found, Head, SavedConsumer, SourcePosition, StreamState, list};
+pub use head::{Content, Found, Head, SavedConsumer, SourcePosition, StreamState};
 pub use host::{Applied, Host, Now, Pinned, Shared, Stream, Tier};
 pub use keys::{Keys, StreamKey, WrongKey};
 pub use leader::restore::marker;
@@ -33,6 +34,7 @@ pub use manifest::{
 };
 pub use names::folder;
 pub use piece::{Builder, Piece, Table};
+pub use search::list;
 
 /// Why a step of a replica's loop has failed. The loop retries it after a delay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

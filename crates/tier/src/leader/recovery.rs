@@ -8,7 +8,7 @@ use std::ops::Range;
 use natterjack_store::Seq;
 
 use crate::Error;
-use crate::head::{self, Content};
+use crate::head::Content;
 use crate::host::{Host, Stream, commit};
 use crate::manifest::{Change, Phase};
 
@@ -43,7 +43,7 @@ pub(super) async fn run(host: &impl Host, tier_name: &str, name: &str, gives_up:
         .await
         .ok_or(Error::Interrupted)?;
     let mut own = Vec::new();
-    for found in head::list(&*tier.bucket, Some(host.account()), Some(name)).await? {
+    for found in crate::list(&*tier.bucket, Some(host.account()), Some(name)).await? {
         if found.head.is_ok() {
             let mut content = found.content(&*tier.bucket, &tier.keys).await?;
             content.manifest.folder = found.folder;

@@ -17,6 +17,8 @@ pub struct TierOptions {
     pub region: Option<String>,
     /// The URL of the S3 service, without a trailing slash. Without one it is AWS.
     pub endpoint: Option<String>,
+    /// Whether requests name the bucket in the host instead of the path.
+    pub virtual_hosted: bool,
     /// PEM file with the authorities that the endpoint's certificate may come from.
     pub ca_file: Option<String>,
     /// Static credentials, together with `secret_access_key`.
@@ -52,6 +54,7 @@ impl TierOptions {
             url,
             region: None,
             endpoint: None,
+            virtual_hosted: false,
             ca_file: None,
             access_key_id: None,
             secret_access_key: None,

@@ -1,6 +1,7 @@
 //! `jetstream.tiers` and `stream_policies`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -85,6 +86,7 @@ fn problem(tier: &TierOptions, is_store_encrypted: bool) -> Option<&'static str>
     let keys = [&tier.access_key_id, &tier.secret_access_key];
     let keys = keys.into_iter().flatten().count();
     let has_service = tier.region.is_some() || tier.endpoint.is_some() || tier.ca_file.is_some();
+    let endpoint = tier.endpoint.as_deref().and_then(HttpUrl::parse);
     let checks = [
         (
             tier.name.eq_ignore_ascii_case("none"),
@@ -98,6 +100,10 @@ fn problem(tier: &TierOptions, is_store_encrypted: bool) -> Option<&'static str>
         (
             !is_s3 && (has_service || keys > 0 || tier.credentials_from_environment),
             "is a folder, and takes no region, endpoint, ca_file or credentials",
+        ),
+        (
+            tier.virtual_hosted && (!is_s3 || endpoint.is_some_and(|url| url.host.parse::<IpAddr>().is_ok())),
+            "can be virtual_hosted only in an S3 service with a host name",
         ),
         (
             tier.credentials_from_environment && keys > 0,
@@ -326,6 +332,10 @@ mod tests {
             (s3("url: \"file:///a\""), "is a folder"),
             (s3("endpoint: \"localhost:9000\""), "endpoint must be"),
             (s3("endpoint: \"http://me:hidden@localhost\""), "without a login"),
+            (
+                s3("endpoint: \"http://127.0.0.1\", virtual_hosted: true"),
+                "with a host name",
+            ),
             (s3("key: \"\""), "key is empty"),
             (
                 s3("upload_interval: \"0s\""),

@@ -66,7 +66,7 @@ pub(crate) static TIER: Section<TierOptions> = Section {
             default: "",
             example: "\"eu-west-1\"",
             reload: Reload::Live,
-            about: "The bucket's region; without it `us-east-1`.",
+            about: "The bucket's region. Without it, `credentials: environment` takes `AWS_REGION`; otherwise `us-east-1`.",
             read: |key, value, tier, f| tier.region = read::region(key, value, f),
         },
         Key {
@@ -76,6 +76,14 @@ pub(crate) static TIER: Section<TierOptions> = Section {
             reload: Reload::Live,
             about: "The `https://` or `http://` URL of an S3 service other than AWS.",
             read: |key, value, tier, f| tier.endpoint = read::endpoint(key, value, f),
+        },
+        Key {
+            names: &["virtual_hosted"],
+            default: "false",
+            example: "true",
+            reload: Reload::Live,
+            about: "Puts the bucket's name into the host, as in `archive.s3.example.com`, instead of the path.",
+            read: |_, value, tier, f| set(&mut tier.virtual_hosted, f.flag(value)),
         },
         Key {
             names: &["ca_file"],

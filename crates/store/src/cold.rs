@@ -23,6 +23,8 @@ pub trait ColdSource: Debug + Send + Sync {
     /// Returns message `seq` if it is at hand. Otherwise starts to fetch it, and wakes the stream's owner afterwards.
     /// Never waits for the network.
     fn get(&self, seq: Seq) -> Option<Message>;
+    /// Learns that a reader will ask for the ascending `seqs`, and may start to fetch them.
+    fn prefetch(&self, _seqs: &[Seq]) {}
 }
 
 /// Asks `source` for the message that `stub` stands for. Any other message is refused.

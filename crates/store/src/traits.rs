@@ -219,6 +219,8 @@ pub trait MsgStore: Send + Debug {
     fn next_meta(&self, filter: &FilterSet, from: Seq) -> Option<Meta>;
     /// Like [`MsgStore::try_scan`], but reads only the metadata.
     fn scan_meta(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MetaRef<'_>) -> ControlFlow<()>);
+    /// Tells the [`ColdSource`] that a waiting reader needs the ascending `seqs` next.
+    fn prefetch(&self, _seqs: &[Seq]) {}
     /// Sets where the bodies of offloaded messages come from. Without a source they stay [`Cold`].
     fn set_cold_source(&mut self, source: Option<Arc<dyn ColdSource>>);
     /// Lets background work replace the messages before `before` with stubs. The owner must have saved them elsewhere.

@@ -1,12 +1,22 @@
 //! Waits for offloaded messages. A read that returns [`Cold`] changes nothing: the consumer keeps its position and its
 //! pending messages, and reads again in its next turn. A finished fetch or a timer gives it that turn.
 
+use std::ops::ControlFlow;
+
 use natterjack_store::{Cold, LoadError, Message, Meta, MsgStore, Seq, seeded};
 
 use super::persistence::delta::Change;
 use super::{Consumer, Consumers};
 use crate::clock::Now;
 use crate::limits::{COLD_RETRY_NS, COLD_TIMEOUT_NS};
+
+/// Number of messages that a waiting reader names, so that they can be fetched in parallel however far apart they lie.
+const PREFETCHED_MAX: usize = 16;
+
+/// Names the first of the ascending `seqs`, which a waiting reader needs next.
+pub(super) fn prefetch(store: &dyn MsgStore, seqs: impl Iterator<Item = Seq>) {
+    store.prefetch(&Vec::from_iter(seqs.take(PREFETCHED_MAX)));
+}
 
 /// The offloaded message at which a consumer's last turn has stopped.
 #[derive(Debug, Clone, Copy)]
@@ -63,8 +73,27 @@ impl Consumer {
             self.reach_end(store);
             return None;
         }
+        if self.no_match_before != cold.seq.0 && !self.filters.is_all() {
+            self.prefetch_matches(store, cold.seq);
+        }
         self.no_match_before = cold.seq.0;
         self.wait_for(now, cold)
+    }
+
+    fn prefetch_matches(&self, store: &dyn MsgStore, from: Seq) {
+        // Stopping at the last match saves a scan to the stream's end.
+        let count =
+            usize::try_from(self.num_pending).map_or(PREFETCHED_MAX, |count| count.min(PREFETCHED_MAX));
+        let mut seqs = Vec::new();
+        store.scan_meta(&self.filters, from, &mut |meta| {
+            seqs.push(meta.seq());
+            if seqs.len() < count {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        store.prefetch(&seqs);
     }
 
     /// Limits the wait of `no_wait` requests without an expiry. A 404 would tell them that there are no messages.

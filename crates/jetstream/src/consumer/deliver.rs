@@ -268,7 +268,10 @@ impl Consumer {
                     return ControlFlow::Break(None);
                 }
                 Ok(Err(_)) => {}
-                Err(cold) => return ControlFlow::Break(self.wait_for(now, cold)),
+                Err(cold) => {
+                    super::cold::prefetch(store, self.last_list.seqs.iter().copied().map(Seq));
+                    return ControlFlow::Break(self.wait_for(now, cold));
+                }
             }
             self.last_list.seqs.pop_front();
             self.num_pending = self.num_pending.saturating_sub(1);

@@ -318,6 +318,12 @@ impl MsgStore for StreamLog {
         self.scan_or_wait(filter, from, each)
     }
 
+    fn prefetch(&self, seqs: &[Seq]) {
+        if let Some(source) = &self.stubs.source {
+            source.prefetch(&seqs[..seqs.partition_point(|seq| *seq < self.first_local())]);
+        }
+    }
+
     fn set_cold_source(&mut self, source: Option<Arc<dyn ColdSource>>) {
         self.stubs.abandoned.take_if(|_| source.is_some());
         self.stubs.source = source;

@@ -67,16 +67,7 @@ pub(super) async fn run<H: Host>(
     while round.manifest.uploaded_seq < round.pinned.state.last_seq {
         let added = round.add(losses).await;
         if matches!(added, Err(Error::Quota(_))) && !seeded::has("tier-quota-stuck") {
-            // Only dropping or shrinking sparse pieces can get the account below its quota. The old objects stay until the
-            // next head is written.
-            let is_sparse = |piece: &Piece| count_within(&live, &piece.seqs()) * 2 < piece.messages.into();
-            for piece in manifest
-                .pieces
-                .iter()
-                .filter(|piece| is_sparse(piece) && !losses.blocks(piece))
-            {
-                round.replace(std::slice::from_ref(piece), &live).await?;
-            }
+            round.shrink(&live, losses).await?;
         }
         added?;
     }
@@ -163,6 +154,24 @@ impl<H: Host> Round<'_, H> {
         }
     }
 
+    /// Frees what it can at the account's quota, where no head can be written. Only dropping or shrinking sparse pieces gets
+    /// the account below that. Those that the last head lists stay in the bucket until the next.
+    async fn shrink(&mut self, live: &[Range<Seq>], losses: &Losses) -> Result<(), Error> {
+        let (host, tier, pinned) = (self.host, self.tier, Arc::clone(&self.pinned.manifest));
+        let is_sparse = |piece: &Piece| count_within(live, &piece.seqs()) * 2 < piece.messages.into();
+        for piece in pinned
+            .pieces
+            .iter()
+            .filter(|piece| is_sparse(piece) && !losses.blocks(piece))
+        {
+            self.replace(std::slice::from_ref(piece), live).await?;
+        }
+        self.session
+            .delete_unsaved_garbage(host, tier, &self.manifest)
+            .await?;
+        self.session.tidy(host, tier, &self.manifest).await.map(drop)
+    }
+
     /// Replaces the adjoining pieces `old` by one with their live messages, if there are any.
     async fn replace(&mut self, old: &[Piece], live: &[Range<Seq>]) -> Result<(), Error> {
         let (host, name) = (self.host, self.manifest.tier.clone());
@@ -221,6 +230,7 @@ impl<H: Host> Round<'_, H> {
         };
         self.manifest = self.session.commit(host, Change::Pieces(replacement)).await?;
         if let Some((piece, table)) = table {
+            self.session.new_pieces.insert(piece.name());
             host.keep_table(&piece, table);
             let uploads = &mut host.shared().0.lock().uploads;
             uploads.truncate(UPLOADS_KEPT);

@@ -35,6 +35,10 @@ pub(super) struct Session {
     sweep_at_ns: u64,
     /// When all uploads with an unknown outcome, including those of earlier writers, are assumed to have ended, monotonic.
     pub(super) quiet_at_ns: u64,
+    /// No head lists a piece that begins after this sequence, including heads whose write has an unknown outcome.
+    listed_seq: u64,
+    /// The pieces that were uploaded since this writer last tried to write a head.
+    pub(super) new_pieces: BTreeSet<String>,
 }
 
 /// The monotonic time by which an upload that is in progress now has either taken effect or failed.
@@ -74,6 +78,8 @@ impl Session {
             } else {
                 0
             },
+            listed_seq: manifest.saved.seq,
+            new_pieces: BTreeSet::new(),
         };
         session
             .is_current(&manifest)
@@ -188,6 +194,8 @@ impl Session {
     ) -> Result<(), Error> {
         (head.writer.number, head.writer.token) = (self.writer.number, self.writer.token);
         head.nonce = host.random();
+        self.listed_seq = self.listed_seq.max(head.saved_seq);
+        self.new_pieces.clear();
         self.version = Some(
             tier.bucket
                 .put(&names::head(&manifest.folder), head.to_object(), condition)
@@ -207,6 +215,39 @@ impl Session {
         let version = self.version.take().ok_or(Error::Interrupted)?;
         self.put(host, tier, manifest, head, Condition::Matches(version))
             .await
+    }
+
+    /// Deletes the garbage that no head has listed. It need not wait for the next head, which a stream at its quota never
+    /// reaches.
+    pub(super) async fn delete_unsaved_garbage<H: Host>(
+        &mut self,
+        host: &H,
+        tier: &Tier<H::Bucket>,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
+        let is_unsaved = |name: &&String| {
+            self.new_pieces.contains(*name)
+                || names::parse_piece(name).is_some_and(|(first, ..)| first > self.listed_seq)
+        };
+        let garbage = manifest.garbage.iter().filter(|garbage| garbage.unlisted_ns == 0);
+        let unsaved = garbage.map(|garbage| &garbage.name).filter(is_unsaved);
+        let names: Vec<String> = unsaved.take(NAMES_MAX).cloned().collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        // A copy of this cluster's disks that has taken over the head may list them.
+        let (_, condition) = self.read_head(tier, manifest).await?;
+        if self.version.clone().map(Condition::Matches) != Some(condition) {
+            self.version = None;
+            return Ok(());
+        }
+        delete_all(&*tier.bucket, &manifest.folder, &names).await?;
+        for name in &names {
+            self.new_pieces.remove(name);
+        }
+        self.commit(host, Change::Deleted(Names { names }))
+            .await
+            .map(drop)
     }
 
     /// Deletes expired garbage, or else [sweeps](Self::sweep) the folder if that is due. Returns the time until either is

@@ -1,6 +1,6 @@
 //! Messages and streams that leave the bucket.
 
-use natterjack_tests::{Outcome, Server, cluster, eventually};
+use natterjack_tests::{Outcome, Server, cluster, eventually, patient};
 use serde_json::json;
 
 use super::{Bucket, LIMIT, Stream};
@@ -64,6 +64,44 @@ async fn a_purge_brings_an_account_back_below_its_quota() -> Outcome {
         Ok((!bucket.shows(1)?).then_some(()))
     })
     .await
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_stream_at_its_quota_deletes_the_pieces_that_it_never_saved() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("max_account_bytes: 30MB")).await?;
+    let stream = Stream::of(&server).await?;
+    let publish = async |count: usize| {
+        for _ in 0..count {
+            patient::publish(&stream.client, "s.1", &[], vec![b'x'; 1_000_000].into()).await?;
+        }
+        Outcome::Ok(())
+    };
+    // The quota has room for the first piece, but never for all messages.
+    stream.configure("CREATE", json!({})).await?;
+    publish(75).await?;
+    stream
+        .configure("UPDATE", json!({ "natterjack.tier": "cold" }))
+        .await?;
+    stream
+        .until("the quota", |status| status["state"] == "failing")
+        .await?;
+    let first = bucket.pieces()?;
+    assert_eq!(first.len(), 1);
+    stream.api("STREAM.PURGE.S", json!({ "keep": 45 })).await?;
+    eventually("the next piece instead of the first", LIMIT, || async {
+        let pieces = bucket.pieces()?;
+        Ok((pieces.len() == 1 && pieces != first).then_some(()))
+    })
+    .await?;
+    stream.api("STREAM.PURGE.S", json!({ "keep": 1 })).await?;
+    stream
+        .until("saving", |status| {
+            status["state"] == "ok" && status["saved_seq"] == 75
+        })
+        .await
+        .map(drop)
 }
 
 #[tokio::test]

@@ -14,12 +14,13 @@ use std::sync::{Arc, Once, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
+use natterjack_bucket::Tier;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_net::clock;
 use natterjack_net::spawn::{run_blocking, spawn_critical};
 use natterjack_store::GroupId;
-use natterjack_tier::{Manifest, Remains};
+use natterjack_tier::{BucketError, Error, Manifest, Remains};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -343,6 +344,17 @@ async fn attempt(jetstream: &JetStream, entry: Entry) {
     }
 }
 
+/// Marks the head as deleted. The stream's last save may come first, and then another replica's mark.
+async fn mark(remains: &Remains, tier: &Tier) -> Result<bool, Error> {
+    for _ in 0..2 {
+        match remains.mark(tier).await {
+            Err(Error::Bucket(BucketError::Conflict)) => {}
+            marked => return marked,
+        }
+    }
+    remains.mark(tier).await
+}
+
 /// Takes the next step for a pending record, if one is due.
 async fn delete_objects(
     jetstream: &JetStream,
@@ -360,7 +372,7 @@ async fn delete_objects(
         return Ok(());
     }
     // The head is checked again after the delay, since the tier may name another bucket by then.
-    if remains.mark(&*tier).await? {
+    if mark(remains, &tier).await? {
         if !is_marked {
             let marked = Record {
                 marked_ns: now_ns.max(1),

@@ -26,8 +26,8 @@ use super::listing::{Saved, find, tier_for, unavailable};
 use crate::directory::{ListedStream, StreamDirectory};
 use crate::{JetStream, JsAccount};
 
-/// Streams that one request restores at a time.
-const STREAMS_MAX: usize = 16;
+/// Streams that one request restores at a time. Each mostly waits for its six requests to the bucket.
+const STREAMS_MAX: usize = 64;
 /// How long a stream may fail, or have no leader, before the request ends with that error.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Shortest and longest interval of polling a stream's progress.

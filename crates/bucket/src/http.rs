@@ -1,67 +1,69 @@
-//! Sends the requests of `object_store`, with our deadlines and certificate rules, and interprets error responses.
+//! Sends the requests of `object_store`, with our deadlines and certificate rules.
 //!
-//! Of an error response only the status and S3's code are reported, since its text may repeat the credentials.
+//! `object_store` repeats a failed request, with jitter, if the error's kind allows that. The kind is chosen here.
+
+mod answer;
+mod deadline;
 
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
+use hyper::body::Body as _;
 use hyper::{Method, Response, StatusCode};
 use natterjack_config::{HttpUrl, TierOptions};
 use natterjack_tier::BucketError::{self, Refused, Unavailable};
 use natterjack_tls::Verifier;
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
-    HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use parking_lot::Mutex;
 use reqwest::{Client, NoProxy, Proxy};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use self::deadline::{Progress, Slowness, Upload};
 
 /// Maximum size of an object that is read, far above the largest piece or head.
 pub(crate) const OBJECT_BYTES_MAX: usize = 512 << 20;
-/// How long a read may go without progress.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long other requests may go without progress. Also used for every third read in a series of timeouts, so that a slow
-/// service is still usable.
-const SLOW_TIMEOUT: Duration = Duration::from_secs(6);
-/// Assumed size of a socket's send buffer. An upload shows no progress while that buffer drains, so its timeout is
-/// extended.
-const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// Assumed rate at which the send buffer drains, bytes per second. A slower link has a smaller buffer.
-const DRAIN_RATE: usize = 256 << 10;
-/// Bytes per second below which a transfer is given up, after [`GRACE`].
-const RATE_MIN: usize = 8 << 10;
-const GRACE: Duration = Duration::from_secs(60);
-/// Size of an upload's chunks. hyper buffers a fixed number of them, so small ones make the progress visible.
-const CHUNK_BYTES: usize = 16 << 10;
+/// Least time after which an unanswered read is sent a second time. A get then still has half of its time.
+const HEDGE_DELAY_MIN: Duration = Duration::from_secs(2);
+/// Failures in a row after which reads, and writes, are no longer repeated at once: that would only add to the load of a
+/// service that is down. Reads get more, since a listing has many in flight and fails with any of them.
+const READ_FAILURES_MAX: u32 = 256;
+const WRITE_FAILURES_MAX: u32 = 16;
 /// How long an idle connection is kept; less than the 20 s after which AWS closes it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The cause of a failed request, which `object_store` passes back as the source of its own error.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Failure {
-    Bucket(BucketError),
-    /// The range begins after the object's end.
-    BeyondEnd,
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    pub(crate) error: BucketError,
+    /// The status of the error response, if there was one.
+    pub(crate) status: Option<StatusCode>,
+    is_worth_repeating: bool,
+}
+
+impl From<BucketError> for Failure {
+    fn from(error: BucketError) -> Self {
+        Self {
+            is_worth_repeating: matches!(error, Unavailable(_)),
+            status: None,
+            error,
+        }
+    }
 }
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Bucket(error) => error.fmt(f),
-            Self::BeyondEnd => f.write_str("the bucket refuses the range"),
-        }
+        self.error.fmt(f)
     }
 }
 
@@ -84,82 +86,110 @@ pub(crate) enum Purpose {
     Credentials,
 }
 
+/// The recent history of a service's reads, or of its writes.
+#[derive(Debug, Default)]
+struct History {
+    slowness: Mutex<Slowness>,
+    failures_in_a_row: AtomicU32,
+}
+
 #[derive(Debug)]
-pub(crate) struct Transport {
+struct Transport {
     options: Arc<TierOptions>,
     purpose: Purpose,
     tls: Mutex<Option<ClientConfig>>,
-    /// Dropped after a failure, because the other connections of its pool are probably dead too.
+    /// Dropped when a connection fails, because the others in its pool are probably dead too.
     client: Mutex<Option<Client>>,
-    timeouts: AtomicU32,
+    reads: History,
+    writes: History,
+    /// How long the latest read took to be answered.
+    latency: Mutex<Duration>,
 }
 
-impl HttpConnector for Transport {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Self::new(
-            Arc::clone(&self.options),
-            self.purpose,
-        )))
-    }
-}
+/// The connections to one service.
+#[derive(Debug, Clone)]
+pub(crate) struct Connector(Arc<Transport>);
 
-#[async_trait::async_trait]
-impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let is_conditional = ["if-match", "if-none-match"].map(|name| request.headers().contains_key(name));
-        let is_listing = request
-            .uri()
-            .query()
-            .is_some_and(|query| query.contains("list-type="));
-        let failure =
-            match self.exchange(request).await {
-                // The parser of `object_store` would take any other page, such as a proxy's, for an empty listing.
-                Ok(response)
-                    if response.status().is_success() && is_listing && !is_s3_listing(response.body()) =>
-                {
-                    Failure::Bucket(Refused(format!("{} is not an S3 endpoint", self.peer())))
-                }
-                Ok(response) if response.status().is_success() => return Ok(response.map(Into::into)),
-                Ok(response) if self.purpose == Purpose::Credentials => Failure::Bucket(Unavailable(
-                    format!("{} answers {}", self.peer(), response.status()),
-                )),
-                Ok(response) => self.interpret(&response, is_conditional.contains(&true)),
-                Err(error) => Failure::Bucket(error),
-            };
-        if matches!(failure, Failure::Bucket(Refused(_) | Unavailable(_))) {
-            *self.client.lock() = None;
-        }
-        Err(HttpError::new(HttpErrorKind::Unknown, failure))
-    }
-}
-
-fn is_s3_listing(body: &[u8]) -> bool {
-    String::from_utf8_lossy(body).contains("ListBucket")
-}
-
-/// The text of an XML element, if it is a plain name.
-fn element<'a>(body: &'a [u8], name: &str) -> Option<&'a str> {
-    let (_, rest) = str::from_utf8(body).ok()?.split_once(&format!("<{name}>"))?;
-    let (text, _) = rest.split_once('<')?;
-    let is_plain = text
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-    (is_plain && text.len() <= 64).then_some(text)
-}
-
-fn time_for(bytes: usize, rate: usize) -> Duration {
-    Duration::from_secs((bytes / rate) as u64)
-}
-
-impl Transport {
+impl Connector {
     pub(crate) fn new(options: Arc<TierOptions>, purpose: Purpose) -> Self {
-        Self {
+        Self(Arc::new(Transport {
             options,
             purpose,
             tls: Mutex::default(),
             client: Mutex::default(),
-            timeouts: AtomicU32::new(0),
+            reads: History::default(),
+            writes: History::default(),
+            latency: Mutex::default(),
+        }))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Connector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let transport = &*self.0;
+        let (history, failures_max) = match *request.method() {
+            Method::GET => (&transport.reads, READ_FAILURES_MAX),
+            _ => (&transport.writes, WRITE_FAILURES_MAX),
+        };
+        let result = match transport.exchange(&request, &history.slowness).await {
+            Ok(response) => transport.examine(&request, response),
+            Err(failure) => {
+                *transport.client.lock() = None;
+                Err(failure)
+            }
+        };
+        let failures = &history.failures_in_a_row;
+        match result {
+            Err(failure) if failure.is_worth_repeating => {
+                // `object_store` repeats this kind for every method. A repeated conditional write may conflict with its
+                // own first attempt, which the rules expect.
+                let kind = if failures.fetch_add(1, Ordering::Relaxed) < failures_max {
+                    HttpErrorKind::Request
+                } else {
+                    HttpErrorKind::Unknown
+                };
+                Err(HttpError::new(kind, failure))
+            }
+            result => {
+                failures.store(0, Ordering::Relaxed);
+                let response = result.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))?;
+                Ok(response.map(Into::into))
+            }
         }
+    }
+}
+
+impl Transport {
+    /// Turns an error response into its cause.
+    fn examine(&self, request: &HttpRequest, response: Response<Bytes>) -> Result<Response<Bytes>, Failure> {
+        let (status, query) = (response.status(), request.uri().query().unwrap_or_default());
+        if status.is_success() && query.contains("list-type=") {
+            let foreign = || Refused(format!("{} is not an S3 endpoint", self.peer()));
+            let page = answer::own_entries(response.body()).ok_or_else(foreign)?;
+            return Ok(response.map(|_| page));
+        } else if status.is_success() {
+            return Ok(response);
+        }
+        let has = |name| request.headers().contains_key(name);
+        let error = match self.purpose {
+            Purpose::Bucket => {
+                answer::interpret(&response, &self.peer(), has("if-match") || has("if-none-match"))
+            }
+            Purpose::Credentials => {
+                Unavailable(format!("{} answers {}", self.peer(), answer::summary(&response)))
+            }
+        };
+        Err(Failure {
+            status: Some(status),
+            ..error.into()
+        })
     }
 
     fn peer(&self) -> String {
@@ -267,39 +297,83 @@ impl Transport {
         }
     }
 
-    /// How long the request may go without progress.
-    fn timeout_of(&self, request: &HttpRequest) -> Duration {
-        let is_read = request.method() == Method::GET && request.uri().query().is_none();
-        if is_read && self.timeouts.load(Ordering::Relaxed) % 3 != 2 {
-            return READ_TIMEOUT;
+    /// Sends `request`, and reads the whole response.
+    async fn exchange(
+        &self,
+        request: &HttpRequest,
+        slowness: &Mutex<Slowness>,
+    ) -> Result<Response<Bytes>, Failure> {
+        let (is_read, progress) = (request.method() == Method::GET, Arc::new(Progress::new()));
+        let limits = slowness.lock().limits(request.body().content_length());
+        let transfer = async {
+            let response = if is_read {
+                self.send_hedged(request, &progress).await
+            } else {
+                self.send(request, &progress).await
+            };
+            self.download(response?.into(), &progress).await
+        };
+        tokio::select! {
+            biased;
+            response = transfer => {
+                let response = response?;
+                slowness.lock().on_answer(limits, progress.longest_stall(), Instant::now());
+                Ok(response)
+            }
+            () = progress.expired(limits) => {
+                slowness.lock().on_timeout(limits, Instant::now());
+                Err(Failure {
+                    error: Unavailable(format!("{} does not answer in time", self.peer())),
+                    status: None,
+                    // An unanswered read was hedged already. A write may still take effect, and its caller must know that.
+                    is_worth_repeating: is_read && progress.bytes() > 0,
+                })
+            }
         }
-        SLOW_TIMEOUT
-            + time_for(
-                request.body().content_length().min(BUFFERED_BYTES_MAX),
-                DRAIN_RATE,
-            )
     }
 
-    /// Sends `request`, and reads the whole response.
-    async fn exchange(&self, request: HttpRequest) -> Result<Response<Bytes>, BucketError> {
-        let (client, timeout) = (self.client()?, self.timeout_of(&request));
-        let progress = Arc::new(Progress::new());
-        let request = request.map(|body| reqwest::Body::wrap(Upload::new(body, Arc::clone(&progress))));
-        let request = reqwest::Request::try_from(request).map_err(|error| self.unreachable(error))?;
-        let mut transfer = std::pin::pin!(async {
-            let response = client.execute(request).await;
-            let response = response.map_err(|error| self.unreachable(error))?;
-            self.download(response.into(), &progress).await
-        });
-        loop {
-            if let Ok(result) = timeout_at(progress.deadline(timeout), &mut transfer).await {
-                self.timeouts.store(0, Ordering::Relaxed);
-                return result;
+    /// Sends `request`, and waits for the head of its response.
+    async fn send(
+        &self,
+        request: &HttpRequest,
+        progress: &Arc<Progress>,
+    ) -> Result<reqwest::Response, BucketError> {
+        let upload = |body| reqwest::Body::wrap(Upload::new(body, Arc::clone(progress)));
+        let request = reqwest::Request::try_from(request.clone().map(upload));
+        let request = request.map_err(|error| self.unreachable(error))?;
+        let response = self.client()?.execute(request).await;
+        response.map_err(|error| self.unreachable(error))
+    }
+
+    /// Sends a read, and while it is unanswered repeats it on new connections. The first attempt goes on, since the
+    /// service may be slow rather than the request lost.
+    async fn send_hedged(
+        &self,
+        request: &HttpRequest,
+        progress: &Arc<Progress>,
+    ) -> Result<reqwest::Response, BucketError> {
+        let attempt = || async {
+            let started = Instant::now();
+            let response = self.send(request, progress).await?;
+            *self.latency.lock() = started.elapsed();
+            Ok::<_, BucketError>(response)
+        };
+        let delay = HEDGE_DELAY_MIN.max(*self.latency.lock() * 2);
+        let hedges = async {
+            sleep(delay).await;
+            loop {
+                *self.client.lock() = None;
+                let next = Instant::now() + delay;
+                if let Ok(Ok(response)) = timeout_at(next, attempt()).await {
+                    return response;
+                }
+                sleep_until(next).await;
             }
-            if progress.deadline(timeout) <= Instant::now() {
-                self.timeouts.fetch_add(1, Ordering::Relaxed);
-                return Err(Unavailable(format!("{} does not answer in time", self.peer())));
-            }
+        };
+        tokio::select! {
+            biased;
+            first = attempt() => first,
+            response = hedges => Ok(response),
         }
     }
 
@@ -310,7 +384,7 @@ impl Transport {
     ) -> Result<Response<Bytes>, BucketError> {
         let (head, mut body) = response.into_parts();
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        let too_long = || Unavailable(format!("the response of {} is too long", self.peer()));
+        let too_long = || Refused(format!("the response of {} is too long", self.peer()));
         if announced > OBJECT_BYTES_MAX {
             return Err(too_long());
         }
@@ -326,115 +400,5 @@ impl Transport {
             progress.add(chunk.len());
         }
         Ok(Response::from_parts(head, content.into()))
-    }
-
-    fn interpret(&self, response: &Response<Bytes>, is_conditional: bool) -> Failure {
-        let (status, body, peer) = (response.status(), response.body(), self.peer());
-        let code = element(body, "Code").unwrap_or_default();
-        let answer = format!("{} {code}", status.as_u16());
-        let refused = |cause: &str| Refused(format!("{peer} {cause} ({})", answer.trim_end()));
-        Failure::Bucket(match (status.as_u16(), code) {
-            (404, "NoSuchKey") => BucketError::NotFound,
-            (412 | 304, _) if is_conditional => BucketError::Conflict,
-            (416, _) => return Failure::BeyondEnd,
-            (_, "NoSuchBucket") => refused("does not exist: create the bucket"),
-            (301, _)
-            | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => {
-                let header = response.headers().get("x-amz-bucket-region");
-                let region = header.and_then(|region| region.to_str().ok());
-                match region.or_else(|| element(body, "Region")) {
-                    Some(region) => refused(&format!("is in the region {region:.32}: set region")),
-                    None => refused("is in another region, or at another endpoint"),
-                }
-            }
-            (_, "RequestTimeTooSkewed") => refused("says that this server's clock is wrong"),
-            (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken") => {
-                refused("does not accept the credentials")
-            }
-            (401 | 403, _) => refused("denies access: check the credentials and their permissions"),
-            (501, _) if is_conditional => refused("does not support conditional writes"),
-            _ if is_temporary(status, code) => Unavailable(format!("{peer} answers {}", answer.trim_end())),
-            _ => refused("refuses the request"),
-        })
-    }
-}
-
-/// A response without S3's code is probably from a proxy whose service is down.
-fn is_temporary(status: StatusCode, code: &str) -> bool {
-    matches!(status.as_u16(), 307 | 408 | 409 | 429 | 500..)
-        || matches!(
-            code,
-            "" | "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch"
-        )
-}
-
-/// Tracks the bytes that a request has sent and received, to detect a stalled transfer.
-struct Progress {
-    started: Instant,
-    latest: Mutex<(Instant, usize)>,
-}
-
-impl Progress {
-    fn new() -> Self {
-        let started = Instant::now();
-        Self {
-            started,
-            latest: Mutex::new((started, 0)),
-        }
-    }
-
-    fn add(&self, bytes: usize) {
-        let mut latest = self.latest.lock();
-        *latest = (Instant::now(), latest.1 + bytes);
-    }
-
-    fn deadline(&self, timeout: Duration) -> Instant {
-        let (at, bytes) = *self.latest.lock();
-        (at + timeout).min(self.started + GRACE + time_for(bytes, RATE_MIN))
-    }
-}
-
-/// A request body that reports its progress.
-struct Upload {
-    body: HttpRequestBody,
-    rest: Bytes,
-    progress: Arc<Progress>,
-}
-
-impl Upload {
-    const fn new(body: HttpRequestBody, progress: Arc<Progress>) -> Self {
-        Self {
-            body,
-            rest: Bytes::new(),
-            progress,
-        }
-    }
-}
-
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = HttpError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
-        while self.rest.is_empty() {
-            match std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
-                end => return Poll::Ready(end),
-            }
-        }
-        let bytes = self.rest.len().min(CHUNK_BYTES);
-        self.progress.add(bytes);
-        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(bytes)))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.body.size_hint().lower() + self.rest.len() as u64)
     }
 }

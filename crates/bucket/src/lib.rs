@@ -9,6 +9,7 @@ mod cold;
 mod folder;
 mod http;
 mod s3;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -25,4 +26,11 @@ fn digest(content: &[u8]) -> String {
 
 fn random_name() -> String {
     format!("{:016x}", rand::random::<u64>())
+}
+
+/// Whether a tier can have written an object or folder of this name.
+fn is_valid_key(key: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"$-_.=".contains(&byte);
+    let is_name = |name: &str| !matches!(name, "" | "." | "..") && name.bytes().all(is_plain);
+    key.split('/').all(is_name)
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use crate::cold::{Cache, Disk};
 use crate::folder::Folder;
 use crate::s3::S3;
+use crate::shares::Shares;
 
 /// The tiers of one server. Dropping it stops their threads.
 #[derive(Debug)]
@@ -115,6 +116,7 @@ pub struct Tier {
     connection: Mutex<Arc<Connection>>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) disk: Arc<Disk>,
+    pub(crate) shares: Shares,
 }
 
 impl Tier {
@@ -123,6 +125,7 @@ impl Tier {
             name: options.name.clone(),
             connection: Mutex::new(Arc::new(Connection::new(options, false, Arc::default()))),
             disk: Arc::new(Disk::new(cache.ranges_dir.clone())),
+            shares: Shares::default(),
             cache,
         }
     }
@@ -192,21 +195,15 @@ impl Tier {
     /// # Errors
     /// `Refused` with the cause if a setting is wrong or the bucket is unfit, and otherwise `Unavailable`.
     pub async fn check(&self, has_objects: bool) -> Result<(), BucketError> {
-        let (connection, asked) = (self.connection(), Instant::now());
-        let check = async move {
-            let mut probed = connection.probed.lock().await;
-            // Callers that have waited for a probe share its failure.
-            if let Some((_, result)) = probed
-                .as_ref()
-                .filter(|(at, result)| result.is_ok() || *at > asked)
-            {
-                return result.clone();
-            }
-            let result = connection.probe(has_objects).await;
-            *probed = Some((Instant::now(), result.clone()));
-            result
-        };
+        let connection = self.connection();
+        let check = async move { connection.check(has_objects).await };
         self.cache.worker.run(check).await
+    }
+
+    /// Waits until a stream of `account` may try again after the bucket has failed it. However many streams wait, a bucket
+    /// that is down gets only a few requests a second. A successful write ends every wait.
+    pub async fn retry_turn(&self, account: &str) {
+        self.shares.retry_turn(account).await;
     }
 }
 
@@ -219,8 +216,16 @@ impl Bucket for Tier {
 
     async fn put(&self, key: &str, content: Bytes, condition: Condition) -> Result<Version, BucketError> {
         let (connection, key) = (self.connection(), key.to_owned());
-        let request = async move { connection.put(&key, content, condition).await };
-        self.cache.worker.run(request).await
+        let request = async move {
+            // The probe finds out which form of the version the service expects.
+            if let (Backend::S3(_), Condition::Matches(_)) = (&connection.backend, &condition) {
+                connection.check(true).await?;
+            }
+            connection.put(&key, content, condition).await
+        };
+        let version = self.cache.worker.run(request).await?;
+        self.shares.on_written();
+        Ok(version)
     }
 
     async fn delete(&self, key: &str) -> Result<(), BucketError> {
@@ -234,14 +239,18 @@ impl Bucket for Tier {
         let request = async move { connection.list(&folder).await };
         self.cache.worker.run(request).await
     }
+
+    async fn scan(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>, BucketError> {
+        let (connection, folder, after) = (self.connection(), folder.to_owned(), after.to_owned());
+        let request = async move { connection.scan(&folder, &after).await };
+        self.cache.worker.run(request).await
+    }
 }
 
 /// Refuses a key that could lead out of the tier's prefix. Keys are untrusted, since they also come from heads in the
 /// bucket.
 fn check_key(key: &str) -> Result<(), BucketError> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"$-_.=".contains(&byte);
-    let is_name = |name: &str| !matches!(name, "" | "." | "..") && name.bytes().all(is_plain);
-    if key.split('/').all(is_name) {
+    if crate::is_valid_key(key) {
         return Ok(());
     }
     Err(BucketError::Refused(format!(
@@ -341,10 +350,35 @@ impl Connection {
         Ok(listing)
     }
 
+    async fn scan(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>, BucketError> {
+        let Backend::S3(s3) = &self.backend else {
+            // On a file system, a scan would cost as much as the requests that it saves.
+            return Ok(Vec::new());
+        };
+        let result = s3.scan(folder, after).await;
+        self.count(&result, |counts| counts.lists += 1);
+        result
+    }
+
     async fn close_to_others(&self) {
         if let (Backend::Folder(folder), false) = (&self.backend, self.options.read_only) {
             folder.close_to_others().await;
         }
+    }
+
+    async fn check(&self, has_objects: bool) -> Result<(), BucketError> {
+        let asked = Instant::now();
+        let mut probed = self.probed.lock().await;
+        // Callers that have waited for a probe share its failure.
+        if let Some((_, result)) = probed
+            .as_ref()
+            .filter(|(at, result)| result.is_ok() || *at > asked)
+        {
+            return result.clone();
+        }
+        let result = self.probe(has_objects).await;
+        *probed = Some((Instant::now(), result.clone()));
+        result
     }
 
     async fn probe(&self, has_objects: bool) -> Result<(), BucketError> {
@@ -354,6 +388,11 @@ impl Connection {
         let key = format!("probe.{}", crate::random_name());
         // Listing comes first, because some services create a missing bucket for a write.
         self.list(&key).await?;
+        // A stream's first save begins by finding no head.
+        match self.get(&key, None).await {
+            Ok(_) | Err(BucketError::NotFound) => {}
+            Err(error) => return Err(error),
+        }
         if self.options.read_only {
             return Ok(());
         }
@@ -371,14 +410,38 @@ impl Connection {
         }
     }
 
+    /// A write of the probe that must succeed. If it was repeated, it may conflict with its own first attempt.
+    async fn probe_write(
+        &self,
+        key: &str,
+        content: &'static str,
+        condition: Condition,
+    ) -> Result<Version, BucketError> {
+        match self.put(key, content.into(), condition).await {
+            Err(BucketError::Conflict) => {
+                let (found, version) = self.get(key, None).await?;
+                (found == content).then_some(version).ok_or(BucketError::Conflict)
+            }
+            written => written,
+        }
+    }
+
     async fn probe_conditions(&self, key: &str) -> Result<bool, BucketError> {
-        let put = async |content: &'static str, condition| self.put(key, content.into(), condition).await;
-        let conflicts = async |condition| match put("3", condition).await {
+        let conflicts = async |condition| match self.put(key, "3".into(), condition).await {
             Err(BucketError::Conflict) => Ok(true),
             other => other.map(|_| false),
         };
-        let first = Condition::Matches(put("1", Condition::Absent).await?);
-        put("2", first.clone()).await?;
+        let first = Condition::Matches(self.probe_write(key, "1", Condition::Absent).await?);
+        let replace = async |has_bare_etag: bool| {
+            if let Backend::S3(s3) = &self.backend {
+                s3.set_bare_etags(has_bare_etag);
+            }
+            self.probe_write(key, "2", first.clone()).await
+        };
+        match replace(false).await {
+            Err(BucketError::Conflict) => replace(true).await?,
+            replaced => replaced?,
+        };
         Ok(conflicts(Condition::Absent).await?
             && conflicts(first).await?
             && self.get(key, None).await?.0 == "2")

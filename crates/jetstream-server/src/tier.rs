@@ -26,8 +26,10 @@ use crate::JetStream;
 use crate::stream::Stream;
 use crate::stream::tiering::TierRequest;
 
-/// Maximum number of pieces that each queue of [`Turns`] holds in memory, each of up to 24 MiB.
-const TURNS: usize = 4;
+/// Maximum number of pieces that each queue of [`Turns`] holds in memory.
+const TURNS: u32 = 4;
+/// Size of the largest piece, MiB.
+const PIECE_MIB: u32 = 24;
 /// How long a request to drop lost messages waits for the result.
 const DROP_TIMEOUT: Duration = Duration::from_secs(4);
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -74,15 +76,25 @@ fn has_objects(jetstream: &JetStream, tier: &str) -> bool {
     jetstream.accounts().into_iter().any(has_one)
 }
 
-/// Bounds the memory of the pieces that are being uploaded or downloaded.
+/// Bounds the memory of the pieces that are being uploaded or downloaded. Each tier has a queue, and another for restores.
+/// A permit stands for one MiB.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<BTreeMap<Option<String>, Arc<Semaphore>>>);
+pub(crate) struct Turns(Mutex<BTreeMap<(String, bool), Arc<Semaphore>>>);
 
 impl Turns {
-    async fn take(&self, tier: Option<&str>) -> Option<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(TURNS));
-        let queue = Arc::clone(self.0.lock().entry(tier.map(str::to_owned)).or_insert_with(new));
-        queue.acquire_owned().await.ok()
+    /// Takes a turn in `tier`, or else for the restore of `stream`. Small streams are restored many at a time.
+    async fn take(&self, tier: Option<&str>, stream: &Stream) -> Option<OwnedSemaphorePermit> {
+        let (queue, mib) = match (tier, stream.manifest()) {
+            (None, Some(manifest)) => {
+                let sizes = manifest.pieces.iter().map(|piece| piece.record_bytes);
+                let bytes = sizes.fold(0, u32::saturating_add);
+                ((manifest.tier.clone(), true), bytes.div_ceil(1 << 20))
+            }
+            _ => ((tier.unwrap_or_default().to_owned(), false), PIECE_MIB),
+        };
+        let new = || Arc::new(Semaphore::new((TURNS * PIECE_MIB) as usize));
+        let queue = Arc::clone(self.0.lock().entry(queue).or_insert_with(new));
+        queue.acquire_many_owned(mib.clamp(1, PIECE_MIB)).await.ok()
     }
 }
 

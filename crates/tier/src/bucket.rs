@@ -36,7 +36,7 @@ pub enum BucketError {
 const ABOUT_OBJECTS: [&str; 4] = ["the piece ", "no piece has ", "the stream ", "the tier \""];
 
 /// Phrases in a bucket's error messages, each with the description that users get instead.
-const KINDS: [(&str, &str); 17] = [
+const KINDS: [(&str, &str); 18] = [
     (
         "missing or empty",
         "the folder is missing or empty, as if its disk were not mounted",
@@ -54,6 +54,10 @@ const KINDS: [(&str, &str); 17] = [
     (
         "AWS credentials",
         "the server cannot get credentials for the bucket",
+    ),
+    (
+        "has archived the object",
+        "the bucket has archived an object, which must be restored there",
     ),
     ("denies access", "the bucket denies access"),
     (
@@ -112,6 +116,16 @@ pub trait Bucket: Send + Sync {
 
     /// Lists `folder`, which has no trailing slash. The empty name is the tier's root.
     fn list(&self, folder: &str) -> impl Future<Output = Result<Listing, BucketError>> + Send;
+
+    /// One page of the keys at any depth below `folder` that follow the key `after`, each with its object's size. The keys
+    /// of a folder are adjacent. This only saves requests, so an empty page proves nothing.
+    fn scan(
+        &self,
+        _folder: &str,
+        _after: &str,
+    ) -> impl Future<Output = Result<Vec<(String, u64)>, BucketError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
 }
 
 #[cfg(test)]

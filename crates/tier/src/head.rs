@@ -165,7 +165,8 @@ impl Head {
         content.filter(is_ordered).ok_or(Error::CorruptHead)
     }
 
-    pub(crate) fn to_object(&self) -> Bytes {
+    #[must_use]
+    pub fn to_object(&self) -> Bytes {
         let mut object = [&MAGIC[..], &self.encode_to_vec()].concat();
         Sealer::new(None, MAGIC).seal(0, &mut object, 0);
         object.into()

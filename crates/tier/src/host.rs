@@ -125,8 +125,12 @@ pub trait Host: Send + Sync {
     /// Resolves once the replica's state or the server's settings have changed since this call, even if it is polled later.
     fn changed(&self) -> impl Future<Output = ()> + Send;
     /// Waits for a permit to hold one piece in memory. Each tier has its own queue, so that an outage delays no other tier.
-    /// Restores hold their permits for long, so they share the separate queue `None`.
+    /// Restores hold their permits for long, so they pass `None` for a separate queue.
     fn turn(&self, tier: Option<&str>) -> impl Future<Output = impl Send> + Send;
+    /// Waits for the stream's turn to try again after its bucket has failed, so that many streams do not flood that.
+    fn retry_turn(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
     /// Runs `work`, which takes long, without delaying other tasks.
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T;
 

@@ -32,7 +32,7 @@ pub use leader::restore::marker;
 pub use manifest::{
     Change, Entry, Garbage, Limits, Manifest, Names, Phase, Replacement, Saved, Writer, Written,
 };
-pub use names::folder;
+pub use names::{folder, unescape};
 pub use piece::{Builder, Piece, Table};
 pub use search::list;
 
@@ -73,7 +73,8 @@ impl Error {
     }
 }
 
-/// Delays before a failed step is tried again; the last one repeats.
+/// Longest delays before a failed step is tried again; the last one repeats. Up to half is left out at random, so that
+/// streams which have failed together drift apart.
 const RETRY_DELAYS_MS: [u64; 5] = [100, 250, 500, 1000, 2000];
 /// Minimum time between two steps, so that a busy stream does not cause a step for each entry.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -116,7 +117,12 @@ async fn repeat<H: Host, S: Steps<H>>(host: &H, mut steps: S) {
                 {
                     host.log_failure(Some(&error));
                 }
-                host.sleep(Duration::from_millis(RETRY_DELAYS_MS[failures])).await;
+                let longest = RETRY_DELAYS_MS[failures];
+                let delay = longest - host.random() % (longest / 2);
+                host.sleep(Duration::from_millis(delay)).await;
+                if let Error::Bucket(BucketError::Refused(_) | BucketError::Unavailable(_)) = error {
+                    host.retry_turn().await;
+                }
                 failures = (failures + 1).min(RETRY_DELAYS_MS.len() - 1);
             }
         }

@@ -27,6 +27,19 @@ pub(crate) fn escape(name: &str) -> String {
     out
 }
 
+/// Decodes the `=XX` in a folder's name.
+#[must_use]
+pub fn unescape(folder: &str) -> String {
+    let mut parts = folder.split('=');
+    let mut name = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2).unwrap_or(("", part));
+        name.extend(u8::from_str_radix(code, 16));
+        name.extend(rest.as_bytes());
+    }
+    String::from_utf8_lossy(&name).into_owned()
+}
+
 /// The folder of the stream with this `id`.
 #[must_use]
 pub fn folder(account: &str, stream: &str, id: &str) -> String {

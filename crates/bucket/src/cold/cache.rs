@@ -1,5 +1,4 @@
-//! The resources that all cold reads of a server share: threads, the memory for decoded blocks, and the limit on concurrent
-//! loads.
+//! The resources that all cold reads of a server share: threads, and the memory for decoded blocks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -10,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use natterjack_store::Seq;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Stream;
 use super::state::Run;
@@ -18,12 +16,6 @@ use crate::worker::{Pool, Worker};
 
 /// Memory for decoded blocks.
 pub(super) const MEMORY_BYTES: u64 = 64 << 20;
-/// Limit on the total decoded size of the loads in progress. A load that exceeds it runs alone.
-const LOAD_BYTES: u32 = 64 << 20;
-/// Minimum size that a load counts against [`LOAD_BYTES`], which limits the number of concurrent loads.
-const LOAD_BYTES_MIN: u32 = 1 << 20;
-/// One queue's share of [`LOAD_BYTES`], so that an account whose bucket hangs leaves room for others.
-const QUEUE_BYTES: u32 = LOAD_BYTES / 2;
 /// Decoded blocks are dropped after this time, so that an idle server keeps none.
 const BLOCK_EXPIRY: Duration = Duration::from_secs(30);
 /// A sequential reader counts as active for this long after a load.
@@ -35,38 +27,6 @@ pub(super) struct Charge(Arc<AtomicU64>, u64);
 impl Drop for Charge {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Ordering::Relaxed);
-    }
-}
-
-#[derive(Debug)]
-struct Queue {
-    bytes: Semaphore,
-    /// Held while waiting for the server's limit, so that each queue has one waiter there and the queues are served fairly.
-    turn: tokio::sync::Mutex<()>,
-}
-
-/// The waiting loads of one account. Small ones have their own queue, so that a get does not wait behind read-ahead.
-#[derive(Debug)]
-pub(super) struct Queues {
-    small: Queue,
-    large: Queue,
-}
-
-/// A permit to run a load.
-pub(super) struct Admission<'a> {
-    _queue: Option<tokio::sync::SemaphorePermit<'a>>,
-    server: Option<OwnedSemaphorePermit>,
-}
-
-impl Admission<'_> {
-    /// Splits off a permit for `bytes`, which a pinned block keeps after its load has ended.
-    pub(super) fn pin(&mut self, bytes: u64) -> Option<OwnedSemaphorePermit> {
-        let permit = self.server.as_mut()?;
-        permit.split(
-            usize::try_from(bytes)
-                .unwrap_or(usize::MAX)
-                .min(permit.num_permits()),
-        )
     }
 }
 
@@ -112,8 +72,6 @@ pub(crate) struct Cache {
     /// The pool that writes tables and removes files, one job at a time, since their order matters.
     pub(super) ordered: Pool,
     cleanup: Once,
-    loads: Arc<Semaphore>,
-    queues: Mutex<BTreeMap<String, Weak<Queues>>>,
     used: Arc<AtomicU64>,
     residents: Mutex<Residents>,
     readers: Mutex<BTreeMap<u64, Instant>>,
@@ -129,8 +87,6 @@ impl Cache {
             decoders: Pool::new(2),
             ordered: Pool::new(1),
             cleanup: Once::new(),
-            loads: Arc::new(Semaphore::new(LOAD_BYTES as usize)),
-            queues: Mutex::default(),
             used: Arc::default(),
             residents: Mutex::default(),
             readers: Mutex::default(),
@@ -164,42 +120,6 @@ impl Cache {
             let own = self.ranges_dir.clone();
             self.spawn_in_order(move || remove(own));
         });
-    }
-
-    pub(super) fn queues(&self, account: &str) -> Arc<Queues> {
-        let mut all = self.queues.lock();
-        if let Some(queues) = all.get(account).and_then(Weak::upgrade) {
-            return queues;
-        }
-        let queue = || Queue {
-            bytes: Semaphore::new(QUEUE_BYTES as usize),
-            turn: tokio::sync::Mutex::default(),
-        };
-        let queues = Arc::new(Queues {
-            small: queue(),
-            large: queue(),
-        });
-        all.retain(|_, queues| queues.strong_count() > 0);
-        all.insert(account.to_owned(), Arc::downgrade(&queues));
-        queues
-    }
-
-    /// Waits until a load of `bytes` may run.
-    pub(super) async fn admit<'a>(&self, queues: &'a Queues, bytes: u64) -> Admission<'a> {
-        let bytes = u32::try_from(bytes)
-            .unwrap_or(u32::MAX)
-            .clamp(LOAD_BYTES_MIN, LOAD_BYTES);
-        let queue = if bytes == LOAD_BYTES_MIN {
-            &queues.small
-        } else {
-            &queues.large
-        };
-        let own = queue.bytes.acquire_many(bytes.min(QUEUE_BYTES)).await;
-        let _turn = queue.turn.lock().await;
-        Admission {
-            _queue: own.ok(),
-            server: Arc::clone(&self.loads).acquire_many_owned(bytes).await.ok(),
-        }
     }
 
     /// Registers `reader` as active, and returns the number of active sequential readers.

@@ -9,10 +9,11 @@ use natterjack_store::{Message, Seq};
 use natterjack_tier::{BucketError, Piece};
 
 use super::Stream;
-use super::cache::{Admission, MEMORY_BYTES};
+use super::cache::MEMORY_BYTES;
 use super::disk::Segment;
-use super::state::{Block, Pending, Run, State, Window};
+use super::state::{Block, Pending, Run, SKIPPED_BLOCKS_MAX, State, Window};
 use super::tables::{OpenPiece, corrupt};
+use crate::shares::Admission;
 
 const WINDOW_BYTES_MAX: u64 = 8 << 20;
 /// A window up to this size is not limited, and its reader is not counted as sequential, since random gets reach such
@@ -22,6 +23,8 @@ const WINDOW_BYTES_FREE: u64 = 160 << 10;
 const WINDOWS_PER_READER: u64 = 4;
 /// Maximum number of pieces that one read-ahead visits. Only a window of many small pieces reaches it.
 const AHEAD_LOADS_MAX: usize = 16;
+/// Largest block that is prefetched, so that the blocks of one reader fit into memory together.
+const PREFETCHED_BYTES_MAX: u64 = 2 << 20;
 /// How long a block stays pinned if its reader does not return.
 const PIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -164,11 +167,32 @@ impl Stream {
                 if ahead > window.bytes * 3 / 2 || size > MEMORY_BYTES / WINDOWS_PER_READER {
                     return;
                 }
-                let seq = seqs.start;
-                if state.block(seq).is_none() && !state.is_pending(seq) && state.segment(seq).is_none() {
+                if state.lacks(seqs.start) {
                     self.spawn_load(&mut state, &open, block, Some(window));
                 }
                 (from, ahead) = (seqs.end, ahead + size);
+            }
+        }
+    }
+
+    /// Fetches the blocks of those of the ascending `seqs` in `piece` that lie too far apart for [`Self::read_ahead`].
+    pub(super) async fn prefetch(self: Arc<Self>, piece: Piece, seqs: Vec<Seq>) {
+        if self.state.lock().failures > 0 {
+            return;
+        }
+        let Ok(open) = self.open(piece).await else { return };
+        let (mut state, mut previous) = (self.state.lock(), None);
+        if !state.is_current(&piece) {
+            return;
+        }
+        for seq in seqs {
+            let Some(block) = open.table.block_of(seq) else {
+                continue;
+            };
+            let is_near = |before: usize| block.abs_diff(before) as u64 <= SKIPPED_BLOCKS_MAX + 1;
+            let is_covered = previous.replace(block).is_some_and(is_near) || state.wanted.contains(&seq);
+            if !is_covered && state.lacks(seq) && open.size(block) <= PREFETCHED_BYTES_MAX {
+                self.spawn_load(&mut state, &open, block, None);
             }
         }
     }
@@ -250,7 +274,8 @@ impl Stream {
 
     async fn run_load(self: Arc<Self>, load: Load) {
         let bytes = load.open.total_size(load.blocks.clone());
-        let mut admission = self.tier.cache.admit(&self.queues, bytes).await;
+        let is_early = self.state.lock().wanted.range(load.seqs()).next().is_none();
+        let mut admission = self.tier.shares.admit(&self.share, bytes, is_early).await;
         if !load.is_current(&self.state.lock()) {
             return;
         }

@@ -7,7 +7,8 @@
 //!
 //! Readers are not identified. A miss just after a block that was read counts as sequential, and doubles that block's
 //! *window*; any other miss loads one block. Once a quarter of a sequential run is read, the next two windows are fetched.
-//! With many sequential readers, windows shrink to their share of the caches.
+//! With many sequential readers, windows shrink to their share of the caches. A consumer whose messages lie far apart
+//! names the next ones instead, and their blocks are fetched in parallel.
 
 mod cache;
 mod disk;
@@ -24,10 +25,10 @@ use natterjack_tier::{Manifest, Piece};
 use parking_lot::Mutex;
 
 pub(crate) use self::cache::Cache;
-use self::cache::Queues;
 pub(crate) use self::disk::Disk;
 use self::state::State;
 use crate::Tier;
+use crate::shares::Share;
 
 /// Maximum number of wanted sequences per stream. Further readers retry at the next wake-up.
 const WANTED_MAX: usize = 1024;
@@ -40,7 +41,7 @@ pub struct ColdReader(Arc<Stream>);
 /// The part of a [`ColdReader`] that its tasks share.
 struct Stream {
     tier: Arc<Tier>,
-    queues: Arc<Queues>,
+    share: Arc<Share>,
     wake: Box<dyn Fn() + Send + Sync>,
     state: Mutex<State>,
 }
@@ -56,7 +57,7 @@ impl ColdReader {
     #[must_use]
     pub fn new(tier: Arc<Tier>, account: &str, wake: Box<dyn Fn() + Send + Sync>) -> Arc<Self> {
         Arc::new(Self(Arc::new(Stream {
-            queues: tier.cache.queues(account),
+            share: tier.shares.of(account),
             tier,
             wake,
             state: Mutex::default(),
@@ -181,5 +182,15 @@ impl ColdSource for ColdReader {
             stream.state.lock().wanted.remove(&seq);
         }
         None
+    }
+
+    fn prefetch(&self, seqs: &[Seq]) {
+        let (stream, worker) = (&self.0, &self.0.tier.cache.worker);
+        let Ok(manifest) = stream.manifest() else { return };
+        for seqs in seqs.chunk_by(|a, b| manifest.piece_of(*a) == manifest.piece_of(*b)) {
+            if let Some(&piece) = manifest.piece_of(seqs[0]) {
+                worker.spawn(Arc::clone(stream).prefetch(piece, seqs.to_vec()));
+            }
+        }
     }
 }

@@ -15,7 +15,7 @@ use super::disk::Segment;
 use super::tables::TableCell;
 
 /// A reader that skips at most this many blocks is sequential.
-const SKIPPED_BLOCKS_MAX: u64 = 3;
+pub(super) const SKIPPED_BLOCKS_MAX: u64 = 3;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -136,6 +136,11 @@ impl State {
 
     pub(super) fn is_pending(&self, seq: Seq) -> bool {
         covering(&self.pending, seq, |pending| pending.end).is_some()
+    }
+
+    /// Whether `seq` is in neither cache, and no load will bring it.
+    pub(super) fn lacks(&self, seq: Seq) -> bool {
+        self.block(seq).is_none() && !self.is_pending(seq) && self.segment(seq).is_none()
     }
 
     /// Whether the manifest still lists `piece`, and none of its messages was erased since.

@@ -77,7 +77,7 @@ impl Stream {
         if let Some(table) = stored.and_then(|bytes| Table::decode(&piece, key.as_ref(), &bytes)) {
             return Ok(Arc::new(table));
         }
-        let _admission = cache.admit(&self.queues, 0).await;
+        let _admission = self.tier.shares.admit(&self.share, 0, false).await;
         let bytes = self.fetch(&piece, &object, piece.table_range()).await?;
         let Some(table) = Table::decode(&piece, key.as_ref(), &bytes) else {
             self.state.lock().suspect(&piece);

@@ -161,6 +161,20 @@ async fn fetches_follow_the_pattern_of_the_reader() {
 }
 
 #[tokio::test]
+async fn named_messages_are_fetched_ahead_if_they_lie_far_apart() {
+    let server = Server::with_folder();
+    let stream = Stream::new(&server, &[(200, 16_000); 2]).await;
+    let fetch_ahead = async {
+        stream.reader.prefetch(&[1, 2, 5, 9, 100, 200, 300, 400].map(Seq));
+        until("the blocks arrive", || server.cached("ranges").len() == 5).await;
+        for seq in [1, 100, 200, 300, 400] {
+            stream.check(seq).await;
+        }
+    };
+    assert_eq!(server.fetches(fetch_ahead).await.0, 5);
+}
+
+#[tokio::test]
 async fn many_readers_share_a_tiny_cache() {
     let server = Server::with_folder();
     server.reload(|options| options.cache_size = 200_000);

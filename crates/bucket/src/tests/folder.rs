@@ -8,6 +8,7 @@ use super::*;
 async fn a_folder_is_a_bucket() {
     let server = Server::with_folder();
     check_contract(&server.tier).await;
+    check_missing_object_matches_nothing(&server.tier).await;
     assert!(server.tier.list("$G").await.unwrap().folders.is_empty());
     assert!(!server.dir.path().join("cache").exists());
 }

@@ -3,6 +3,7 @@
 mod cold;
 mod folder;
 mod s3;
+mod services;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -75,7 +76,7 @@ async fn check_contract(tier: &Tier) {
     let first = put("first", Condition::Absent).await.unwrap();
     assert_eq!(tier.get(key, None).await, Ok(("first".into(), first.clone())));
     assert_eq!(put("other", Condition::Absent).await, Err(BucketError::Conflict));
-    let second = put("second", Condition::Matches(first.clone())).await.unwrap();
+    put("second", Condition::Matches(first.clone())).await.unwrap();
     assert_eq!(
         put("other", Condition::Matches(first)).await,
         Err(BucketError::Conflict)
@@ -93,12 +94,17 @@ async fn check_contract(tier: &Tier) {
     for _ in 0..2 {
         tier.delete(key).await.unwrap();
     }
-    assert_eq!(
-        put("other", Condition::Matches(second)).await,
-        Err(BucketError::Conflict)
-    );
     assert_eq!(tier.get(key, None).await, Err(BucketError::NotFound));
     for key in ["../x", "/x", "a//b", "~lock", ""] {
         assert_refused(tier.get(key, None).await, "not a valid object name");
     }
+}
+
+/// What all but MinIO do. The rules need it only if somebody else has removed a head.
+async fn check_missing_object_matches_nothing(tier: &Tier) {
+    let version = tier.put("gone", "x".into(), Condition::Absent).await.unwrap();
+    tier.delete("gone").await.unwrap();
+    let written = tier.put("gone", "y".into(), Condition::Matches(version)).await;
+    assert_eq!(written, Err(BucketError::Conflict));
+    assert_eq!(tier.get("gone", None).await, Err(BucketError::NotFound));
 }

@@ -7,18 +7,28 @@ use std::time::Duration;
 
 use anyhow::bail;
 use natterjack_changes::Count;
+use natterjack_client::RequestError;
+use natterjack_client::jetstream::error::ApiRequestError;
 use natterjack_jsapi::extensions::tier::{STREAM_TIER, SavedStream, SavedStreams, TIER_LIST, TierStatus};
 use serde_json::{Value, json};
 
 use crate::consumer::settings::is_nats_server;
+use crate::jetstream::errors;
 use crate::preview;
-use crate::session::Session;
+use crate::session::{Session, is_api_error, parse_response};
 use crate::stream::select_stream;
 use crate::typed::from_value;
+use crate::view::output::log;
 use crate::view::{Cell, Sheet, Table, outln};
 
 /// Maximum wait for a status that a command can do without. A nats-server in another domain never answers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const LIST_TIMEOUTS: [Duration; 3] = [
+    Duration::from_secs(30),
+    Duration::from_mins(2),
+    Duration::from_mins(10),
+];
+const INVALID_JSON: u16 = 10025;
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -106,9 +116,47 @@ pub(crate) fn rows(sheet: &mut Sheet, status: &TierStatus) {
     sheet.row_if(bytes > 0, "Local Size Limit", Cell::bytes(bytes));
 }
 
+/// The saved streams; at least those of the name that the command was given.
 async fn list(session: &Session) -> anyhow::Result<Vec<SavedStream>> {
-    let request = json!({"tier": session.args.require("tier")?});
-    Ok(from_value::<SavedStreams>(&session.api(TIER_LIST, &request).await?)?.streams)
+    let all = json!({"tier": session.args.require("tier")?});
+    let Some(name) = session.args.non_empty("stream") else {
+        return search(session, &all).await;
+    };
+    match search(session, &json!({"tier": all["tier"], "stream": name})).await {
+        // An earlier server cannot narrow the search.
+        Err(error) if is_api_error(&error, INVALID_JSON) => search(session, &all).await,
+        found => found,
+    }
+}
+
+/// Sends `TIER.LIST`, whose time grows with the tier. Unless `--timeout` is given, it is repeated with longer waits, since
+/// a change of the meta leader loses the request.
+async fn search(session: &Session, request: &Value) -> anyhow::Result<Vec<SavedStream>> {
+    let (jetstream, body) = (session.jetstream().await?, request.to_string());
+    let given = [session.timeout];
+    let mut waits = if session.args.given("timeout") {
+        &given[..]
+    } else {
+        &LIST_TIMEOUTS
+    };
+    while let [wait, rest @ ..] = waits {
+        let wait = *wait.max(&session.timeout);
+        let jetstream = jetstream.clone().with_timeout(wait);
+        match jetstream.request(TIER_LIST, body.as_bytes()).await {
+            Ok(response) => return Ok(from_value::<SavedStreams>(&parse_response(&response)?)?.streams),
+            Err(ApiRequestError::Request(RequestError::Timeout(_))) if !rest.is_empty() => {
+                log(format_args!("Still searching the tier"));
+            }
+            Err(ApiRequestError::Request(RequestError::Timeout(_))) => {}
+            Err(ApiRequestError::Request(error)) => {
+                return Err(errors::explain(TIER_LIST, errors::request(error)));
+            }
+            Err(ApiRequestError::Api(error)) => return Err(error.into()),
+            Err(error) => return Err(error.into()),
+        }
+        waits = rest;
+    }
+    bail!("the server has not listed the tier in time; a longer --timeout may help")
 }
 
 fn print_streams(session: &Session, title: &str, streams: &[SavedStream]) -> anyhow::Result<()> {

@@ -166,7 +166,17 @@ impl Host for TierHost {
     }
 
     async fn turn(&self, tier: Option<&str>) -> impl Send {
-        self.jetstream().ok()?.tier_turns.take(tier).await
+        self.jetstream().ok()?.tier_turns.take(tier, &self.stream).await
+    }
+
+    async fn retry_turn(&self) {
+        let tier = self
+            .stream
+            .manifest()
+            .and_then(|manifest| self.lookup(&manifest.tier).ok());
+        if let Some(tier) = tier {
+            tier.retry_turn(self.account()).await;
+        }
     }
 
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T {

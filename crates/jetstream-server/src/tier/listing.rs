@@ -6,7 +6,7 @@ use std::sync::Arc;
 use natterjack_bucket::Tier;
 use natterjack_jsapi::extensions::tier::SavedStream;
 use natterjack_jsapi::{ApiError, GoTime, errors};
-use natterjack_tier::{Content, Error, Found};
+use natterjack_tier::{Content, Error, Found, unescape};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -14,8 +14,10 @@ use crate::JetStream;
 
 /// Maximum number of requests in progress for each account and API call.
 const REQUESTS_MAX: usize = 64;
-/// Maximum number of concurrent listings and reads of heads for each tier.
-const READS_MAX: usize = 8;
+/// Maximum number of concurrent searches in each tier. Each has many requests in flight.
+const SEARCHES_MAX: usize = 4;
+/// Maximum number of heads that are read from each tier at a time, apart from those.
+const HEADS_MAX: usize = 32;
 /// Maximum size of a response, bytes. A much larger one would close any route that it crosses.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Size of a listed stream without its names.
@@ -28,8 +30,14 @@ type Caller = (Option<String>, &'static str);
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     admitted: Mutex<BTreeMap<Caller, Arc<Semaphore>>>,
-    /// Permits for listings and reads of heads, by tier.
-    reads: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    reads: Mutex<BTreeMap<String, Arc<Reads>>>,
+}
+
+/// The permits to read one tier.
+#[derive(Debug)]
+struct Reads {
+    searches: Semaphore,
+    heads: Semaphore,
 }
 
 impl Requests {
@@ -46,15 +54,19 @@ impl Requests {
         permit.map_err(|_| unavailable(format!("too many {call} requests are in progress")))
     }
 
-    async fn turn(&self, tier: &Tier) -> Option<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(READS_MAX));
-        let permits = Arc::clone(
+    fn reads(&self, tier: &Tier) -> Arc<Reads> {
+        let new = || {
+            Arc::new(Reads {
+                searches: Semaphore::new(SEARCHES_MAX),
+                heads: Semaphore::new(HEADS_MAX),
+            })
+        };
+        Arc::clone(
             self.reads
                 .lock()
                 .entry(tier.name().to_owned())
                 .or_insert_with(new),
-        );
-        permits.acquire_owned().await.ok()
+        )
     }
 }
 
@@ -99,18 +111,6 @@ pub(super) struct Saved {
     found: Found,
 }
 
-/// Decodes the `=XX` in a folder's name.
-fn unescape(folder: &str) -> String {
-    let mut parts = folder.split('=');
-    let mut name = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2).unwrap_or(("", part));
-        name.extend(u8::from_str_radix(code, 16));
-        name.extend(rest.as_bytes());
-    }
-    String::from_utf8_lossy(&name).into_owned()
-}
-
 impl Saved {
     fn new(found: Found) -> Self {
         let mut listed = SavedStream::default();
@@ -138,7 +138,8 @@ impl Saved {
         tier: &Tier,
         requester: Option<&str>,
     ) -> Result<Content, ApiError> {
-        let _turn = jetstream.tier_requests.turn(tier).await;
+        let reads = jetstream.tier_requests.reads(tier);
+        let _turn = reads.heads.acquire().await;
         let content = self.found.content(tier, &tier.keys()).await;
         content.map_err(|error| api_error(tier, requester, &error))
     }
@@ -152,7 +153,8 @@ pub(super) async fn find(
     account: Option<&str>,
     name: Option<&str>,
 ) -> Result<Vec<Saved>, ApiError> {
-    let _turn = jetstream.tier_requests.turn(tier).await;
+    let reads = jetstream.tier_requests.reads(tier);
+    let _turn = reads.searches.acquire().await;
     let found = natterjack_tier::list(tier, requester.or(account), name).await;
     let found = found.map_err(|error| api_error(tier, requester, &error))?;
     let mut all: Vec<Saved> = found.into_iter().map(Saved::new).collect();
@@ -165,14 +167,17 @@ pub(super) async fn find(
     Ok(all)
 }
 
-/// Handles `TIER.LIST` for `account`, or else for the system account. A stream with a corrupt head has no recovery point.
+/// Handles `TIER.LIST` for `account`, or else for the system account. An empty `name` stands for all streams. A stream
+/// with a corrupt head has no recovery point.
 pub(crate) async fn list(
     jetstream: &JetStream,
     account: Option<&str>,
     tier: &str,
+    name: &str,
 ) -> Result<Vec<SavedStream>, ApiError> {
     let tier = tier_for(jetstream, account, tier)?;
-    let all = find(jetstream, &tier, account, None, None).await?;
+    let name = Some(name).filter(|name| !name.is_empty());
+    let all = find(jetstream, &tier, account, None, name).await?;
     if let Some(Saved { found, .. }) = all.iter().find(|saved| saved.found.head.is_err()) {
         tracing::warn!("Tier {:?}, {}: {}", tier.name(), found.folder, Error::CorruptHead);
     }

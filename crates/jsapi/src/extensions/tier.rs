@@ -177,6 +177,10 @@ impl TierSettings {
         if settings.tier.is_none() && !config.metadata.contains_key(TIER) {
             settings = current.clone();
         }
+        // MQTT reads its records while a device connects, which must not depend on the bucket.
+        if super::mqtt::is_own_stream(&config.name) {
+            (settings.local_age, settings.local_bytes) = (None, None);
+        }
         settings.apply_stored(&config.metadata);
         if settings.tier.is_none() || config.storage == Storage::Memory {
             return Self::default();
@@ -290,6 +294,8 @@ go_struct! {
     pub struct ListRequest: "TierListRequest" {
         /// The tier's name.
         tier: String => "tier", keep;
+        /// Only the streams of this name.
+        stream: String => "stream", omit;
     }
 }
 
@@ -400,5 +406,24 @@ mod tests {
         assert!(!TierSettings::effective(&config, "A", &policies, &current).has_local_limit());
         config.metadata.insert(TIER.into(), OFF.into());
         assert_eq!(TierSettings::effective(&config, "A", &policies, &current), none);
+    }
+
+    #[test]
+    fn a_policy_saves_the_streams_of_mqtt_and_does_not_offload_them() {
+        let mut policy = StreamPolicy::default();
+        for (key, value) in [(TIER, "cold"), (LOCAL_AGE, "1h"), (LOCAL_BYTES, "1MB")] {
+            policy.settings.set(key, value).unwrap();
+        }
+        let (offloading, policies) = (policy.settings.clone(), [policy]);
+        for name in ["$MQTT_sess", "$MQTT_qos2in", "$MQTT_rmsgs"] {
+            let config = StreamConfig {
+                name: name.into(),
+                ..StreamConfig::default()
+            };
+            for policies in [&policies[..], &[]] {
+                let settings = TierSettings::effective(&config, "A", policies, &offloading);
+                assert!(settings.tier.is_some() && !settings.has_local_limit(), "{name}");
+            }
+        }
     }
 }

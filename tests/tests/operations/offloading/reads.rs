@@ -234,3 +234,38 @@ async fn an_encrypted_store_caches_no_plain_piece() -> Outcome {
     assert!(!has_text(encrypted.dir(), "message 1.")?);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_consumer_of_a_rare_subject_fetches_its_next_messages_together() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.configure("CREATE", json!({})).await?;
+    for subject in ["s.rare", "s.a", "s.a", "s.a", "s.a", "s.a", "s.a", "s.a"].repeat(6) {
+        patient::publish(&stream.client, subject, &[], vec![b'x'; 60_000].into()).await?;
+    }
+    let cold = json!({ "natterjack.tier": "cold", "natterjack.local_age": "1ms" });
+    stream.configure("UPDATE", cold).await?;
+    stream
+        .until("offloading", |status| status["first_local_seq"] == 49)
+        .await?;
+    super::until_freed(&server).await?;
+    let config = pull::Config {
+        filter_subject: "s.rare".into(),
+        ..pull::Config::default()
+    };
+    let consumer = server
+        .jetstream()
+        .await?
+        .create_consumer_on_stream(config, "S")
+        .await?;
+    patient::take(&consumer, 1).await?;
+    let ranges = server.dir().join("store/jetstream/tier-cache/ranges");
+    eventually("the blocks of all six messages", LIMIT, || async {
+        let Some(folder) = std::fs::read_dir(&ranges)?.next() else {
+            return Ok(None);
+        };
+        Ok((std::fs::read_dir(folder?.path())?.count() == 6).then_some(()))
+    })
+    .await
+}

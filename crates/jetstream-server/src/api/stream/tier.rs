@@ -61,7 +61,8 @@ pub(in crate::api) fn tier_call(
     // Always strict: a misspelt field would restore every stream.
     let (call, params) = if *call == ApiCall::TierList {
         let mut params = RestoreRequest::default();
-        params.tier = request.parse::<ListRequest>("TierListRequest", true)?.tier;
+        let list: ListRequest = request.parse("TierListRequest", true)?;
+        (params.tier, params.stream) = (list.tier, list.stream);
         (TIER_LIST, params)
     } else {
         (TIER_RESTORE, request.parse("TierRestoreRequest", true)?)
@@ -71,7 +72,7 @@ pub(in crate::api) fn tier_call(
     let work = async move {
         let (_permit, mut saved) = (permit, SavedStreams::default());
         saved.streams = match call {
-            TIER_LIST => listing::list(&jetstream, account.as_deref(), &params.tier).await?,
+            TIER_LIST => listing::list(&jetstream, account.as_deref(), &params.tier, &params.stream).await?,
             _ => restore::run(&jetstream, account.as_deref(), &params).await?,
         };
         let mut out = Vec::new();

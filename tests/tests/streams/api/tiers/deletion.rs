@@ -107,3 +107,29 @@ fn a_cluster_deletes_objects_only_with_their_stream() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn replicas_that_delete_the_same_objects_do_not_warn() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let bucket = Bucket::new()?;
+        let servers = cluster(3, &bucket.config("")).await?;
+        let (a, names) = (login(&servers[0], "A").await?, ["S", "T", "U"]);
+        for name in names {
+            create_saved(&a, name, &json!({"num_replicas": 3})).await?;
+        }
+        await_records(&servers, 9).await?;
+        let one = json!({"tier": "cold", "stream": "T"});
+        assert_eq!(streams(&a, "TIER.LIST", &one).await?, "A/T");
+        for name in names {
+            call(&a, &format!("STREAM.DELETE.{name}"), &json!({})).await?;
+        }
+        await_records(&servers, 0).await?;
+        for server in &servers {
+            assert!(!server.log()?.contains("stay in tier"));
+        }
+        Ok(())
+    })
+}

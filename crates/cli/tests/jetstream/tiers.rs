@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::ordering::{assert_has, wait_until};
 use crate::support::Server;
-use crate::tool::{fails, json, ok, run};
+use crate::tool::{fails, json, ok, run, start};
 
 fn server(bucket: &Path) -> Server {
     let tier = format!(r#"url: "file://{}", upload_interval: "100ms""#, bucket.display());
@@ -157,4 +157,17 @@ fn nats_server_is_not_given_a_tier_silently() {
     ] {
         assert_has(&fails(&server, line), &["needs Natterjack"]);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_listing_may_take_longer_than_other_requests() {
+    let (folder, server) = (tempfile::tempdir().unwrap(), Server::start());
+    let script = folder.path().join("list");
+    std::fs::write(&script, r#"sleep 6; echo '{"streams":[{"stream":"LATE"}]}'"#).unwrap();
+    let command = format!("reply slow.TIER.LIST --command 'sh {}'", script.display());
+    let _responder = start(&server, &command);
+    assert_has(&ok(&server, "tier ls cold --js-api-prefix slow"), &["LATE"]);
+    let hurried = fails(&server, "tier ls cold --js-api-prefix slow --timeout 100ms");
+    assert_has(&hurried, &["a longer --timeout"]);
 }

@@ -310,6 +310,23 @@ async fn a_stored_mark_shows_that_checkpoints_are_lost() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn a_stored_consumer_knows_the_deliveries_that_a_full_disk_has_refused() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("0b01e445/refused.tar.xz")).await?;
+    let info = api(&server.client().await?, "CONSUMER.INFO.S.c", "").await?;
+    let found = json!([
+        info["delivered"]["stream_seq"],
+        info["ack_floor"]["stream_seq"],
+        info["num_ack_pending"]
+    ]);
+    assert_eq!(found, json!([3, 0, 1]));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn a_stored_deletion_keeps_its_name_until_its_server_returns() -> Outcome {
     if is_original().await? {
         return Ok(());

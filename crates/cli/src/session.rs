@@ -17,9 +17,9 @@ use crate::connect;
 use crate::context::Context;
 use crate::input::args::Args;
 use crate::input::prompt;
-use crate::jetstream::errors;
+use crate::jetstream::{errors, listing};
 use crate::permissions::{self, Violation};
-use crate::typed::{lenient, list};
+use crate::typed::lenient;
 use crate::view::Output;
 use crate::view::output::log;
 
@@ -104,6 +104,17 @@ impl Session {
             client: OnceCell::new(),
             args,
         })
+    }
+
+    /// A session of the same command, with a connection of its own by the settings of `context`.
+    pub(crate) fn with_context(&self, context: Context) -> Self {
+        Self {
+            args: self.args.clone(),
+            out: Output::new(self.out.json, &self.context.color_scheme),
+            context,
+            timeout: self.timeout,
+            client: OnceCell::new(),
+        }
     }
 
     /// Returns the shared connection, opening it on first use.
@@ -200,16 +211,16 @@ impl Session {
         mut body: Value,
         field: &str,
     ) -> anyhow::Result<Vec<String>> {
-        let mut all = Vec::new();
-        loop {
-            body["offset"] = all.len().into();
-            let page = self.api(call, &body).await?;
-            let before = all.len();
-            all.extend(list(&page[field]).filter_map(Value::as_str).map(str::to_owned));
-            if all.len() == before || all.len() as u64 >= page["total"].as_u64().unwrap_or(0) {
-                return Ok(all);
-            }
-        }
+        let names = listing::entries(field, async |offset| {
+            body["offset"] = offset.into();
+            self.api(call, &body).await
+        });
+        Ok(names
+            .await?
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect())
     }
 
     /// Returns the argument `name`, prompting for it on a terminal if it is missing.

@@ -29,7 +29,7 @@ pub mod json;
 pub mod pub_ack;
 pub mod stream;
 
-pub use api::{request, response, subjects, versioning};
+pub use api::{paging, request, response, subjects, versioning};
 pub use error::ApiError;
 pub use go_time::{GoTime, Nanos};
 pub use subjects::ApiCall;

@@ -6,11 +6,12 @@ use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use natterjack_jsapi::paging::Pager;
 use serde_json::{Value, json};
 
 use super::archive::{SERVER_ENDPOINTS, Tags, Writer, tags_of};
 use crate::input::values::now;
-use crate::server::system::gather_raw;
+use crate::server::system::{Paged, gather_raw};
 use crate::session::Session;
 use crate::view::human::plural;
 
@@ -31,7 +32,7 @@ const PROFILES: [&str; 7] = [
     "block",
     "cpu",
 ];
-/// Connections or subscriptions requested per page.
+/// Subscriptions requested per page.
 const PAGE_SIZE: u64 = 1024;
 /// Maximum pages per server and endpoint.
 const PAGES_MAX: u64 = 9999;
@@ -141,7 +142,11 @@ impl Gatherer<'_> {
         let has_details = self.session.args.switch("details") != Some(false);
         let mut body = if has_details { details(endpoint) } else { json!({}) };
         let subject = format!("$SYS.REQ.SERVER.{id}.{endpoint}");
-        let is_paged = matches!(endpoint, "CONNZ" | "SUBSZ");
+        if endpoint == "CONNZ" {
+            return self.connections(&subject, body, tags).await;
+        }
+        // Subscriptions have no stable order, so overlapping pages would prove nothing.
+        let is_paged = endpoint == "SUBSZ";
         let mut count = 0;
         for page in 0..PAGES_MAX {
             if is_paged {
@@ -159,6 +164,24 @@ impl Gatherer<'_> {
             if !is_paged || total.unwrap_or(0) <= (page + 1) * PAGE_SIZE {
                 break;
             }
+        }
+        Ok(count)
+    }
+
+    /// Captures all pages of a server's connections. Returns the number of responses.
+    async fn connections(&mut self, subject: &str, mut body: Value, tags: &Tags) -> anyhow::Result<usize> {
+        let (mut pager, mut count) = (Pager::default(), 0);
+        while let Some(offset) = pager.offset() {
+            (body["limit"], body["offset"]) = (Paged::CONNECTIONS.limit.into(), offset.into());
+            let Some(mut page) = self.request(subject, &body).await?.pop() else {
+                break;
+            };
+            if let Err(error) = Paged::CONNECTIONS.add_page(&mut pager, &mut page) {
+                self.log_progress(format_args!("{subject}: {error}"))?;
+                break;
+            }
+            self.writer.add(&page, tags)?;
+            count += 1;
         }
         Ok(count)
     }

@@ -15,7 +15,7 @@ use crate::input::values;
 use crate::tree;
 
 /// The arguments and flags of the running command.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Args {
     /// Full name of the command, e.g. `stream add`.
     pub(crate) path: &'static str,

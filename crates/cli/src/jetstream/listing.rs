@@ -6,11 +6,12 @@ use natterjack_findings::replicas::{describe_down, down_servers};
 use natterjack_jsapi::cluster::ClusterInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::json::GoFields;
+use natterjack_jsapi::paging::Pager;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
 use crate::session::Session;
-use crate::typed::from_value;
+use crate::typed::{from_value, list};
 use crate::view::output::log;
 use crate::view::{Table, human};
 
@@ -64,21 +65,13 @@ impl Unavailable {
 }
 
 impl<T: GoFields + Default> Listing<T> {
-    /// Adds the names of a page that are not yet in `seen`. Returns how many names the page has.
-    fn add_page(&mut self, page: &Value, field: &str, seen: &mut BTreeSet<String>) -> anyhow::Result<usize> {
-        let stated = page["offline"].as_object().into_iter().flatten();
-        let missing = page["missing"].as_array().into_iter().flatten();
-        let mut missing: BTreeSet<&str> = missing.filter_map(Value::as_str).collect();
-        missing.extend(stated.map(|(name, _)| name.as_str()));
+    /// Adds the names of a page that are not yet in `seen`.
+    fn add_page(&mut self, page: &Value, field: &str, seen: &mut BTreeSet<String>) -> anyhow::Result<()> {
+        let mut missing = unanswered(page);
         let offline =
             |name: &str, cluster| Unavailable::offline(name, page["offline"][name].as_str(), cluster);
-        let mut count = 0;
         for entry in page[field].as_array().into_iter().flatten() {
-            count += 1;
-            let name = entry["name"]
-                .as_str()
-                .or_else(|| entry["config"]["name"].as_str());
-            let name = name.unwrap_or_default();
+            let name = name_of(entry);
             // A missing stream can also have an entry, with its configuration and an empty state.
             let is_missing = missing.remove(name);
             if !seen.insert(name.to_owned()) {
@@ -94,26 +87,56 @@ impl<T: GoFields + Default> Listing<T> {
                 self.found.push(from_value(entry)?);
             }
         }
-        count += missing.len();
         missing.retain(|name| seen.insert((*name).to_owned()));
         self.unavailable
             .extend(missing.into_iter().map(|name| offline(name, None)));
-        Ok(count)
+        Ok(())
     }
 
     async fn fetch(session: &Session, call: &str, mut body: Value, field: &str) -> anyhow::Result<Self> {
-        let (mut listing, mut seen, mut offset) = (Self::default(), BTreeSet::new(), 0);
-        loop {
+        let (mut listing, mut seen) = (Self::default(), BTreeSet::new());
+        entries(field, async |offset| {
             body["offset"] = offset.into();
             let page = session.api(call, &body).await?;
-            let count = listing.add_page(&page, field, &mut seen)?;
-            offset += count;
-            if count == 0 || offset as u64 >= page["total"].as_u64().unwrap_or(0) {
-                listing.unavailable.sort_by(|a, b| a.name.cmp(&b.name));
-                return Ok(listing);
-            }
-        }
+            listing.add_page(&page, field, &mut seen)?;
+            Ok(page)
+        })
+        .await?;
+        listing.unavailable.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(listing)
     }
+}
+
+/// The name in an entry of a list of names, streams or consumers.
+fn name_of(entry: &Value) -> &str {
+    let places = [entry, &entry["name"], &entry["config"]["name"]];
+    places.into_iter().find_map(Value::as_str).unwrap_or_default()
+}
+
+/// The names in a page for which no server has answered.
+pub(crate) fn unanswered(page: &Value) -> BTreeSet<&str> {
+    let stated = page["offline"].as_object().into_iter().flatten();
+    let missing = list(&page["missing"]).filter_map(Value::as_str);
+    missing.chain(stated.map(|(name, _)| name.as_str())).collect()
+}
+
+/// Returns the entries of `field` from all pages of a list that may change meanwhile. `fetch` gets the page at an offset.
+pub(crate) async fn entries(
+    field: &str,
+    mut fetch: impl AsyncFnMut(i64) -> anyhow::Result<Value>,
+) -> anyhow::Result<Vec<Value>> {
+    let (mut all, mut pager) = (Vec::new(), Pager::default());
+    while let Some(offset) = pager.offset() {
+        let page = fetch(offset).await?;
+        let names = list(&page[field]).map(name_of).chain(unanswered(&page));
+        let mut new = pager.add_page(names, page["total"].as_u64().unwrap_or(0))?;
+        all.extend(
+            list(&page[field])
+                .filter(|entry| new.remove(name_of(entry)))
+                .cloned(),
+        );
+    }
+    Ok(all)
 }
 
 /// Lists the account's streams, or those that store `subject`.
@@ -194,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_entries_count_for_paging_and_have_no_state() {
+    fn missing_entries_have_no_state() {
         let page = json!({
             "streams": [stream("UP", "s1"), stream("DOWN", ""), stream("ELECTING", "")],
             "missing": ["DOWN", "SILENT", "NEWER"], "offline": {"NEWER": "unsupported"},
@@ -202,7 +225,7 @@ mod tests {
         let (mut listing, mut seen) = (Listing::<StreamInfo>::default(), BTreeSet::new());
         // A page that is repeated, because streams were created meanwhile, adds nothing.
         for _ in 0..2 {
-            assert_eq!(listing.add_page(&page, "streams", &mut seen).unwrap(), 5);
+            listing.add_page(&page, "streams", &mut seen).unwrap();
         }
         let found: Vec<&str> = listing.found.iter().map(|s| s.config.name.as_str()).collect();
         assert_eq!(found, ["UP", "ELECTING"]);

@@ -35,31 +35,14 @@ const HEADERS: [&str; 12] = [
     "Out Bytes",
     "Subs",
 ];
-/// Connections requested per page.
-const PAGE_SIZE: u64 = 2048;
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
 /// Requests all pages of connections from `subject`. Returns one response per server and page.
-pub(crate) async fn all(session: &Session, subject: &str, mut request: Value) -> anyhow::Result<Vec<Value>> {
-    let mut responses = Vec::new();
-    for page in 0.. {
-        request["limit"] = PAGE_SIZE.into();
-        request["offset"] = (page * PAGE_SIZE).into();
-        let more = system::gather(session, subject, &request).await?;
-        let is_last = more
-            .iter()
-            .all(|response| number(&response["data"]["total"]) <= (page + 1) * PAGE_SIZE)
-            // An archive returns all pages at once.
-            || session.args.given("archive");
-        responses.extend(more);
-        if is_last {
-            break;
-        }
-    }
-    Ok(responses)
+pub(crate) async fn all(session: &Session, subject: &str, request: Value) -> anyhow::Result<Vec<Value>> {
+    system::gather_pages(session, subject, request, system::Paged::CONNECTIONS).await
 }
 
 /// Requests connections from `subject` and prints them.

@@ -5,12 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::jsz;
-use super::system::gather;
+use super::system::{Paged, gather_pages};
 use crate::session::Session;
 use crate::view::{Cell, Table, outln};
-
-/// Accounts requested per page.
-const PAGE_SIZE: usize = 256;
 
 fn level(metadata: &BTreeMap<String, String>) -> u64 {
     let required = metadata.get("_nats.req.level");
@@ -80,22 +77,8 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 
 /// Fetches all pages of account details, with streams and consumers, from all servers.
 async fn fetch_pages(session: &Session) -> anyhow::Result<Vec<Value>> {
-    let (mut all, mut offset) = (Vec::new(), 0);
-    loop {
-        let request = json!({
-            "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE_SIZE, "offset": offset,
-        });
-        let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
-        if offset == 0 {
-            super::meta::warn_of_offline(&responses);
-        }
-        let is_last = responses
-            .iter()
-            .all(|page| jsz::accounts(page).count() < PAGE_SIZE);
-        all.extend(responses);
-        if is_last {
-            return Ok(all);
-        }
-        offset += PAGE_SIZE;
-    }
+    let request = json!({"accounts": true, "streams": true, "consumer": true, "config": true});
+    let pages = gather_pages(session, "$SYS.REQ.SERVER.PING.JSZ", request, Paged::ACCOUNTS).await?;
+    super::meta::warn_of_offline(&pages);
+    Ok(pages)
 }

@@ -181,7 +181,7 @@ pub(crate) fn warn_of_offline(responses: &[Value]) {
     }
 }
 
-pub(super) fn has_offline_servers(responses: &[Value]) -> bool {
+pub(crate) fn has_offline_servers(responses: &[Value]) -> bool {
     MetaGroup::all(responses)
         .iter()
         .any(|group| !group.offline().is_empty())

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
+use natterjack_jsapi::paging::Pager;
 use serde_json::{Value, json};
 
 use crate::audit::archive::Archive;
 use crate::permissions::{self, Violation};
 use crate::session::Session;
+use crate::typed::list;
 use crate::view::output::log;
 
 /// Minimum and maximum wait for the next response, once the first has arrived.
@@ -22,6 +24,73 @@ pub(crate) async fn gather(session: &Session, subject: &str, body: &Value) -> an
         .into_iter()
         .map(|(response, _)| response)
         .collect())
+}
+
+/// A list in monitoring responses that servers page.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Paged {
+    field: &'static str,
+    /// The field that identifies an entry.
+    key: &'static str,
+    pub(crate) limit: usize,
+}
+
+impl Paged {
+    pub(crate) const CONNECTIONS: Self = Self {
+        field: "connections",
+        key: "cid",
+        limit: 2048,
+    };
+    pub(crate) const ACCOUNTS: Self = Self {
+        field: "account_details",
+        key: "id",
+        limit: 256,
+    };
+
+    /// Passes a response to `pager`, and removes the entries that are not new.
+    pub(crate) fn add_page(self, pager: &mut Pager, response: &mut Value) -> anyhow::Result<()> {
+        let key = |entry: &Value| entry[self.key].to_string();
+        let keys: Vec<String> = list(&response["data"][self.field]).map(key).collect();
+        // Not every response has a total.
+        let total = if keys.len() < self.limit { 0 } else { u64::MAX };
+        let new = pager.add_page(keys.iter().map(String::as_str), total)?;
+        if let Some(Value::Array(entries)) = response.pointer_mut(&format!("/data/{}", self.field)) {
+            entries.retain(|entry| new.contains(&key(entry)));
+        }
+        Ok(())
+    }
+}
+
+/// Like `gather`, for all pages of a list that may change meanwhile. Returns one response per server and page.
+pub(crate) async fn gather_pages(
+    session: &Session,
+    subject: &str,
+    mut request: Value,
+    paged: Paged,
+) -> anyhow::Result<Vec<Value>> {
+    (request["limit"], request["offset"]) = (paged.limit.into(), 0.into());
+    let first_pages = gather(session, subject, &request).await?;
+    // An archive returns all pages at once.
+    if session.args.given("archive") {
+        return Ok(first_pages);
+    }
+    let mut all = Vec::new();
+    for mut page in first_pages {
+        let (mut pager, server) = (Pager::default(), page["server"].clone());
+        request["server_name"] = server["name"].clone();
+        loop {
+            paged.add_page(&mut pager, &mut page)?;
+            all.push(page);
+            let Some(offset) = pager.offset() else { break };
+            request["offset"] = offset.into();
+            // The filter also matches longer names.
+            let is_own = |page: &Value| page["server"]["id"] == server["id"] && page["error"].is_null();
+            let pages = gather_until(session, subject, &request, |pages| pages.iter().any(is_own)).await?;
+            let own = pages.into_iter().find(is_own);
+            page = own.with_context(|| format!("server {} has stopped responding", server["name"]))?;
+        }
+    }
+    Ok(all)
 }
 
 /// Like `gather`, but also returns each response's round-trip time. Reads from `--archive` if it is set.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use natterjack_jsapi::errors::NO_MESSAGE_FOUND;
+use natterjack_jsapi::paging::Pager;
 use natterjack_jsapi::request::MsgGet;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
@@ -85,17 +86,18 @@ pub(crate) async fn subject_counts(
     stream: &str,
     filter: &str,
 ) -> anyhow::Result<BTreeMap<String, u64>> {
-    let mut counts = BTreeMap::new();
-    loop {
-        let request = json!({"subjects_filter": filter, "offset": counts.len()});
+    let (mut counts, mut pager) = (BTreeMap::new(), Pager::default());
+    while let Some(offset) = pager.offset() {
+        let request = json!({"subjects_filter": filter, "offset": offset});
         let info = session.api(&format!("STREAM.INFO.{stream}"), &request).await?;
         let page = lenient::<StreamInfo>(&info).state.subjects;
-        let is_last = page.is_empty();
+        pager.add_page(
+            page.keys().map(String::as_str),
+            info["total"].as_u64().unwrap_or(0),
+        )?;
         counts.extend(page);
-        if is_last || counts.len() as u64 >= info["total"].as_u64().unwrap_or(0) {
-            return Ok(counts);
-        }
     }
+    Ok(counts)
 }
 
 pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {

@@ -3,9 +3,9 @@
 pub(super) mod interceptor;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json, write::ObjectWriter};
+use natterjack_jsapi::paging::{Pager, UnsteadyList};
 use natterjack_jsapi::stream::ApiErrorJson;
 use natterjack_jsapi::{ApiError, subjects};
 
@@ -51,40 +51,22 @@ impl GoFields for EmptyResponse {
     }
 }
 
-/// A page of stream or consumer names.
-#[derive(Debug, Default)]
-pub(super) struct NamePage {
-    pub(super) total: u64,
-    pub(super) names: Vec<String>,
-}
-
-impl GoFields for NamePage {
-    fn encode_fields(&self, object: &mut ObjectWriter<'_>) {
-        object.field("total", &self.total);
-        object.list("streams", &self.names);
-    }
-
-    fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool {
-        match name {
-            "total" => self.total.decode(json, cx),
-            "streams" | "consumers" => self.names.decode(json, cx),
-            _ => return false,
-        }
-        true
-    }
-}
-
-/// A page of stream or consumer infos.
+/// A page of stream or consumer names or infos.
 #[derive(Debug)]
 struct RecordPage<T> {
     total: u64,
     records: Vec<T>,
+    /// Names that count for the page, though no server has answered for them.
+    missing: Vec<String>,
 }
 
 impl<T> Default for RecordPage<T> {
     fn default() -> Self {
-        let records = Vec::new();
-        Self { total: 0, records }
+        Self {
+            total: 0,
+            records: Vec::new(),
+            missing: Vec::new(),
+        }
     }
 }
 
@@ -98,6 +80,7 @@ impl<T: GoJson + Default> GoFields for RecordPage<T> {
         match name {
             "total" => self.total.decode(json, cx),
             "streams" | "consumers" => self.records.decode(json, cx),
+            "missing" => self.missing.decode(json, cx),
             _ => return false,
         }
         true
@@ -188,46 +171,44 @@ impl JetStream {
 
     /// Fetches all pages of names from `call`.
     pub(super) async fn names(&self, call: &str, subject: Option<&str>) -> Result<Vec<String>, CallError> {
-        let mut names: Vec<String> = Vec::new();
-        loop {
+        let request_body = |offset: i64| {
             let mut body = Vec::new();
             let mut object = ObjectWriter::new(&mut body);
-            object.field("offset", &i64::try_from(names.len()).unwrap_or(i64::MAX));
+            object.field("offset", &offset);
             if let Some(subject) = subject {
                 object.text("subject", subject);
             }
             object.end();
-            let page: NamePage = self.call(call, &body).await?;
-            let last = page.names.is_empty();
-            names.extend(page.names);
-            if last || names.len() as u64 >= page.total {
-                return Ok(names);
-            }
-        }
+            body
+        };
+        self.pages(call, request_body, String::clone).await
     }
 
-    /// Fetches all pages of records from `call`. Pages can overlap if the list changes meanwhile, so records are
-    /// deduplicated by name.
+    /// Fetches all pages of records from `call`. Each that exists throughout is returned once, however the list changes.
     pub(super) async fn pages<T: GoJson + Default>(
         &self,
         call: &str,
         request_body: impl Fn(i64) -> Vec<u8>,
         name: impl Fn(&T) -> String,
     ) -> Result<Vec<T>, CallError> {
-        let (mut records, mut seen, mut offset) = (Vec::new(), HashSet::new(), 0);
-        loop {
+        let (mut records, mut pager) = (Vec::new(), Pager::default());
+        while let Some(offset) = pager.offset() {
             let page: RecordPage<T> = self.call(call, &request_body(offset)).await?;
-            let last = page.records.is_empty();
-            offset += i64::try_from(page.records.len()).unwrap_or(i64::MAX);
+            let names: Vec<String> = page.records.iter().map(&name).chain(page.missing).collect();
+            let mut new = pager.add_page(names.iter().map(String::as_str), page.total)?;
             records.extend(
                 page.records
                     .into_iter()
-                    .filter(|record| seen.insert(name(record))),
+                    .filter(|record| new.remove(&name(record))),
             );
-            if last || u64::try_from(offset).unwrap_or(0) >= page.total {
-                return Ok(records);
-            }
         }
+        Ok(records)
+    }
+}
+
+impl From<UnsteadyList> for CallError {
+    fn from(error: UnsteadyList) -> Self {
+        Self::Answer(error.to_string())
     }
 }
 
@@ -237,11 +218,11 @@ mod tests {
 
     #[test]
     fn a_response_is_a_value_or_an_error() {
-        let page: NamePage =
+        let page: RecordPage<String> =
             parse_response(br#"{"type":"x","total":2,"offset":0,"streams":["A","B"]}"#).unwrap();
-        assert_eq!((page.total, page.names.len()), (2, 2));
-        let page: NamePage = parse_response(br#"{"total":0,"streams":null}"#).unwrap();
-        assert!(page.names.is_empty());
+        assert_eq!((page.total, page.records.len()), (2, 2));
+        let page: RecordPage<String> = parse_response(br#"{"total":0,"streams":null}"#).unwrap();
+        assert!(page.records.is_empty());
         let error = parse_response::<EmptyResponse>(
             br#"{"type":"x","error":{"code":404,"err_code":10059,"description":"stream not found"}}"#,
         );

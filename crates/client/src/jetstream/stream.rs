@@ -1,6 +1,7 @@
 //! Stream API types, further stream management calls, and the [`Stream`] handle.
 
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json, write::ObjectWriter};
+use natterjack_jsapi::paging::Pager;
 use natterjack_jsapi::request::{MsgDelete, MsgGet, Peer, Purge, StepDown, StreamInfoRequest, StreamList};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
@@ -77,13 +78,19 @@ impl JetStream {
         let call = format!("STREAM.INFO.{}", validate_name(stream)?);
         let mut request = details.clone();
         let first: InfoPage = self.call(&call, &json::to_vec(&request)).await?;
-        let mut info = first.info;
-        let mut got = info.state.subjects.len();
-        while got > 0 && (info.state.subjects.len() as u64) < first.total {
-            request.offset += i64::try_from(got).unwrap_or(i64::MAX);
+        let (mut info, mut total) = (first.info, first.total);
+        let (mut pager, mut page) = (Pager::default(), std::mem::take(&mut info.state.subjects));
+        let start = request.offset.max(0);
+        loop {
+            let names = page.keys().map(String::as_str);
+            let new = pager.add_page(names, total.saturating_sub(start.unsigned_abs()));
+            let new = new.map_err(CallError::from)?;
+            page.retain(|subject, _| new.contains(subject));
+            info.state.subjects.extend(page);
+            let Some(offset) = pager.offset() else { break };
+            request.offset = start.saturating_add(offset);
             let next: InfoPage = self.call(&call, &json::to_vec(&request)).await?;
-            got = next.info.state.subjects.len();
-            info.state.subjects.extend(next.info.state.subjects);
+            (page, total) = (next.info.state.subjects, next.total);
         }
         Ok(info)
     }

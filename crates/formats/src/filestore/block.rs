@@ -84,6 +84,8 @@ pub enum BadBlock {
 pub struct Block {
     bytes: Vec<u8>,
     sums: Checksums,
+    /// Number in the name of its file.
+    pub(super) index: u32,
 }
 
 impl Block {
@@ -96,6 +98,7 @@ impl Block {
         Ok(Self {
             bytes,
             sums: Checksums::of_block(stream, index),
+            index,
         })
     }
 

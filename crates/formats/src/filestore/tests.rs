@@ -175,9 +175,9 @@ fn tombstones_and_gaps_are_deletions() {
     assert_eq!((layout.last_seq(), layout.last_ts_ns()), (12, 77));
 }
 
-#[test]
-fn a_missing_block_is_reported_lost_if_the_index_lists_it() {
-    let index = Index {
+/// Lists the messages 1 to 5 in block 2, and 6 to 9 in block 3.
+fn index_of_two_blocks() -> Index {
+    Index {
         messages: 9,
         first_seq: 1,
         last_seq: 9,
@@ -197,8 +197,30 @@ fn a_missing_block_is_reported_lost_if_the_index_lists_it() {
             },
         ],
         last_sum: Block::open("S", 3, block(6..=9)).unwrap().last_sum(),
+    }
+}
+
+#[test]
+fn an_outdated_index_tells_losses_only_beside_damage() {
+    let lost = |files: Vec<(u32, Vec<u8>)>| {
+        let open = |(number, file)| Block::open("S", number, file).unwrap();
+        let blocks: Vec<Block> = files.into_iter().map(open).collect();
+        let mut layout = Layout::new(Some(index_of_two_blocks()));
+        blocks.iter().for_each(|block| layout.scan_block(block));
+        walk(layout, &blocks).1
     };
-    let layout = Layout::new(Some(index));
+    // A block was deleted, another compacted, and a message added.
+    assert_eq!(lost(vec![(3, block([6, 8, 9, 10]))]), []);
+    assert_eq!(lost(vec![(4, Vec::new())]), []);
+    assert_eq!(lost(vec![(2, Vec::new()), (3, block(6..=10))]), [(1, 5)]);
+    assert_eq!(lost(vec![(2, vec![7; 100]), (3, block(6..=10))]), [(1, 5)]);
+    // The index is ahead of the blocks.
+    assert_eq!(lost(vec![(3, block(6..=8))]), [(1, 5), (9, 9)]);
+}
+
+#[test]
+fn a_missing_block_is_reported_lost_if_the_index_lists_it() {
+    let layout = Layout::new(Some(index_of_two_blocks()));
     let blocks = [Block::open("S", 3, block(6..=9)).unwrap()];
     assert!(layout.is_complete(Some((3, &blocks[0]))));
     let (messages, lost, _) = walk(layout, &blocks);

@@ -2,6 +2,9 @@
 //!
 //! The index is authoritative up to its last sequence; tombstones record later deletions. If the index is missing or
 //! stale, a first pass over all blocks collects the tombstones.
+//!
+//! A server that was killed leaves an *outdated* index: it has written to the blocks since. It may also have deleted and
+//! compacted blocks, which leaves no tombstones, so a message without a record is then lost only where bytes are damaged.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +22,8 @@ pub struct Layout {
     /// Number of the last block that the index file lists.
     last_block: Option<u32>,
     tombstones: BTreeSet<u64>,
+    /// Whether the first pass has found everything up to the end of the index. Otherwise the last block was cut.
+    is_outdated: bool,
     last_seq: u64,
     last_ts_ns: i64,
 }
@@ -46,6 +51,7 @@ impl Layout {
             index,
             last_block,
             tombstones: BTreeSet::new(),
+            is_outdated: false,
             last_seq,
             last_ts_ns,
         }
@@ -65,6 +71,7 @@ impl Layout {
 
     /// First pass: collects a block's tombstones and its last sequence.
     pub fn scan_block(&mut self, block: &Block) {
+        self.is_outdated |= self.last_block.is_some_and(|last| block.index > last);
         for record in block.records() {
             let (seq, ts_ns) = match record {
                 Record::Tombstone { seq, ts_ns } => {
@@ -75,6 +82,7 @@ impl Layout {
                 Record::Erased { seq, ts_ns } => (seq, ts_ns),
                 Record::Damaged { .. } => continue,
             };
+            self.is_outdated |= seq >= self.last_seq;
             if seq > self.last_seq {
                 self.last_seq = seq;
                 self.last_ts_ns = if ts_ns == 0 { self.last_ts_ns } else { ts_ns };
@@ -157,6 +165,11 @@ impl Walk {
             self.damaged = u64::MAX;
             return Ok(());
         };
+        let mut indexed = self.layout.index.iter().flat_map(|index| &index.blocks);
+        // nats-server deletes a block instead of emptying it.
+        if block.records().next().is_none() && indexed.any(|listed| listed.index == block.index) {
+            self.damaged = self.damaged.max(1);
+        }
         for record in block.records() {
             match record {
                 Record::Message(message) if message.seq > self.passed => {
@@ -194,6 +207,9 @@ impl Walk {
             return Ok(());
         }
         self.passed = to;
+        if self.layout.is_outdated && damaged == 0 {
+            return Ok(());
+        }
         let mut lost = Lost {
             tombstones: &self.layout.tombstones,
             pending: None,

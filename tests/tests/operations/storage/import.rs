@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use natterjack_tests::{
-    Finished, Outcome, Server, cli_binary, earlier_nats_server, eventually, finish, healthy, joined,
+    Finished, Options, Outcome, Server, cli_binary, earlier_nats_server, eventually, finish, healthy, joined,
     nats_server, patient, run_within, server_binary,
 };
 use serde_json::{Value, json};
@@ -306,6 +306,35 @@ fn one_command_moves_a_cluster_whose_first_server_was_behind() -> Outcome {
         }
         let info = patient::api(&servers[2].client().await?, "CONSUMER.INFO.S.c", "").await?;
         assert_eq!(info["ack_floor"]["stream_seq"], 5, "{info}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn an_import_names_what_it_cannot_take_and_takes_the_rest() -> Outcome {
+    run_within(LIMIT, async {
+        let executable = Some(earlier_nats_server("2.10")?);
+        let mut old = Server::launch(Options {
+            executable,
+            ..Options::default()
+        })
+        .await?;
+        for (name, subject) in [("EVENTS", "*.events"), ("S", "S")] {
+            ask(
+                &old,
+                &format!("STREAM.CREATE.{name}"),
+                json!({"name": name, "subjects": [subject]}),
+            )
+            .await?;
+        }
+        patient::fill(&old.jetstream().await?, "S", 1..=3).await?;
+        old.terminate().await?;
+        let done = import(&[&old.dir().join("store")], &old.dir().join("new")).await?;
+        assert_eq!(done.status.code(), Some(1), "{done:?}");
+        for line in ["EVENTS\n  is left out", "S: 3 messages", "Memory streams"] {
+            assert!(done.stdout.contains(line), "{done:?}");
+        }
         Ok(())
     })
 }

@@ -15,6 +15,7 @@ use natterjack_jetstream_server::migration::imported::{self, Digests, Key};
 use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::{ImportItem, admit_consumers, messages, unfinished};
 use natterjack_jetstream_server::{JetStream, JsAccount, storage};
+use natterjack_jsapi::errors;
 use natterjack_jsapi::stream::Retention;
 use natterjack_net::platform::platform;
 use natterjack_text::{plural, thousands};
@@ -30,6 +31,8 @@ use super::{
 use crate::tools::fsck::{self, StoreContents};
 
 const SKIPPED: &str = "Nothing was imported, and a server now starts beside these files";
+const MEMORY_STREAMS: &str = "Memory streams and memory consumers are not imported: a single nats-server leaves no record of them. \
+    `natterjack migrate` moves them while it runs";
 const READ_AHEAD_BLOCKS: usize = 2;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Why the reading of a stream ends when the store has refused it. The store's error is reported instead.
@@ -220,6 +223,9 @@ impl Import {
             .iter()
             .map(|plan| (plan.chosen.best.account.clone(), plan.meta.config.name.clone()));
         unfinished::mark(&store, &names.collect::<Vec<_>>())?;
+        if self.mode != Mode::Skip && !self.roots.iter().all(|root| nats_store::is_clustered(root)) {
+            report.line(MEMORY_STREAMS);
+        }
         if !self.is_abandoned(report) {
             import_all(plans, &sources.cluster, self.keeps_replicas, report).await;
         }
@@ -356,9 +362,28 @@ fn plan_import(
     let account = jetstream.account(&found.account);
     let account = account.ok_or_else(|| format!("{title}: there is no such account"))?;
     let replicas = std::mem::replace(&mut meta.config.num_replicas, 1);
-    meta.config = account
-        .check_import(&meta.config)
-        .map_err(|error| format!("{title}: {error}"))?;
+    let conflicts = [
+        errors::STREAM_NAME_EXIST_RESTORE_FAILED,
+        errors::STREAM_SUBJECT_OVERLAP,
+    ];
+    meta.config = match account.check_import(&meta.config) {
+        Ok(config) => config,
+        Err(error)
+            if conflicts
+                .iter()
+                .any(|conflict| conflict.err_code == error.err_code) =>
+        {
+            return Err(format!("{title}: {error}"));
+        }
+        // Earlier versions of nats-server accept more.
+        Err(error) => {
+            report.left_out(
+                &title,
+                format_args!("{error}; change that on nats-server, and import again"),
+            );
+            return Ok(None);
+        }
+    };
     Ok(Some(ImportPlan {
         account,
         title,

@@ -269,3 +269,10 @@ pub(super) fn headers(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let lines = text.split("\r\n").skip(1);
     lines.filter_map(|line| line.split_once(':').map(|(name, value)| (name, value.trim())))
 }
+
+/// The value of the header `name` in a header block.
+pub(crate) fn header<'a>(block: &'a [u8], name: &str) -> Option<&'a str> {
+    headers(block)
+        .find(|(key, _)| *key == name)
+        .map(|(_, value)| value)
+}

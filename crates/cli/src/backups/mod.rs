@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::session::Session;
 use crate::view::human::plural;
 use crate::view::{Cell, Sheet, Table, human, outln};
+pub(crate) use directory::header;
 use directory::{Backup, Item, stored_size};
 pub(crate) use record::Recorder;
 

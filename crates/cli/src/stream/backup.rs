@@ -11,8 +11,9 @@ use natterjack_files::private;
 use natterjack_jsapi::stream::{Storage, StreamInfo};
 use serde_json::{Value, json};
 
-use super::info;
+use super::snapshot::Download;
 use super::unpacked::UnpackedSize;
+use super::{account_list, info};
 use crate::files;
 use crate::session::{Session, validate_name};
 use crate::typed::lenient;
@@ -34,11 +35,9 @@ pub(crate) async fn save(session: &Session) -> anyhow::Result<()> {
     save_stream(session, &name, Path::new(session.args.require("target")?)).await
 }
 
-/// The request for a snapshot whose chunks go to `inbox`.
-fn snapshot_request(session: &Session, inbox: &str) -> anyhow::Result<Value> {
+fn snapshot_request(session: &Session) -> anyhow::Result<Value> {
     let args = &session.args;
     let mut request = json!({
-        "deliver_subject": inbox,
         "no_consumers": args.switch("consumers") == Some(false),
         "jsck": args.is_on("check"),
         "chunk_size": args.size("chunk-size")?.unwrap_or(DEFAULT_CHUNK_BYTES),
@@ -49,32 +48,17 @@ fn snapshot_request(session: &Session, inbox: &str) -> anyhow::Result<Value> {
     Ok(request)
 }
 
-/// Checks the message that ends an archive. Returns whether the archive has all messages.
-fn check_end(end: &Message) -> anyhow::Result<bool> {
-    if end
-        .status()
-        .is_some_and(|(_, text)| text == "Backup Lacks Damaged Messages")
-    {
-        return Ok(false);
-    }
-    check_status(end).map(|()| true)
-}
-
 /// Backs up the stream `name` into the directory `target`.
 async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
     let args = &session.args;
     let meta = target.join(META);
-    if meta.metadata().is_ok_and(|file| file.len() > 0) {
+    if has_backup(target) {
         bail!("{} already contains a backup", target.display());
     }
     files::create_dir_all(target)?;
     let client = session.client().await?;
-    let inbox = client.new_inbox();
-    let mut chunks = client.subscribe(&inbox).await?;
-    let request = snapshot_request(session, &inbox)?;
-    let snapshot = session
-        .api(&format!("STREAM.SNAPSHOT.{}", validate_name(name)?), &request)
-        .await?;
+    let mut download = Download::start(session, name, snapshot_request(session)?).await?;
+    let snapshot = download.response.take();
     let bytes = lenient::<StreamInfo>(&snapshot).state.bytes;
     session.out.status(format_args!(
         "Starting backup of Stream {name:?} with {}",
@@ -86,32 +70,20 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     let mut file = private::create(&archive).with_context(|| archive.display().to_string())?;
     let progress = Progress::new(args.is_on("progress"), bytes, Unit::Bytes);
     let (mut received, mut count, mut unpacked) = (0u64, 0u64, UnpackedSize::default());
-    let is_complete = loop {
-        let Ok(chunk) = tokio::time::timeout(IDLE_TIMEOUT.max(session.timeout), chunks.next()).await else {
-            bail!(
-                "the server stopped responding; the backup in {} is not complete",
-                target.display()
-            );
-        };
-        let chunk = chunk.context("the connection was lost")?;
-        if chunk.payload().is_empty() {
-            break check_end(&chunk)?;
-        }
-        if let Some(reply) = chunk.reply() {
-            client.publish(&reply, "").await?;
-        }
+    let incomplete = || format!("the backup in {} is not complete", target.display());
+    while let Some(chunk) = download.next().await.with_context(incomplete)? {
         file.write_all(chunk.payload())?;
         received += chunk.payload().len() as u64;
         count += 1;
         progress.add(unpacked.add(chunk.payload()));
-    };
+    }
     progress.finish();
     file.sync_all()?;
     let manifest = json!({"config": snapshot["config"], "state": snapshot["state"]});
     let mut file = private::create(&meta).with_context(|| meta.display().to_string())?;
     file.write_all(&serde_json::to_vec_pretty(&manifest)?)?;
     file.sync_all()?;
-    if !is_complete {
+    if download.lacks_messages {
         bail!(
             "stream {name:?} has damaged messages, which its info lists as lost; the backup in {} has all others",
             target.display()
@@ -141,14 +113,23 @@ pub(super) fn check_status(message: &Message) -> anyhow::Result<()> {
 }
 
 fn archive_name(client: &Client) -> &'static str {
+    if version(client) >= (2, 15) {
+        ARCHIVE
+    } else {
+        OLD_ARCHIVE
+    }
+}
+
+/// The major and minor version of the server that `client` is connected to.
+pub(crate) fn version(client: &Client) -> (u32, u32) {
     let info = client.server_info();
-    let mut numbers = info
-        .version
-        .trim_start_matches('v')
-        .split('.')
-        .map(|n| n.parse::<u32>().unwrap_or(0));
-    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    if version >= (2, 15) { ARCHIVE } else { OLD_ARCHIVE }
+    let numbers = info.version.trim_start_matches('v').split('.');
+    let mut numbers = numbers.map(|n| n.parse().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}
+
+fn has_backup(folder: &Path) -> bool {
+    folder.join(META).metadata().is_ok_and(|file| file.len() > 0)
 }
 
 /// Backs up all streams, each into its own subdirectory.
@@ -159,8 +140,12 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
         bail!("there are no streams");
     }
     let mut failed = Vec::new();
-    for name in names.iter().map(String::as_str) {
-        let Err(error) = save_stream(session, name, &target.join(name)).await else {
+    for (position, name) in names.iter().map(String::as_str).enumerate() {
+        let folder = target.join(validate_name(name)?);
+        if !has_backup(&folder) {
+            account_list::write(&folder, &names, position)?;
+        }
+        let Err(error) = save_stream(session, name, &folder).await else {
             continue;
         };
         // Before 2.15, a memory stream cannot be backed up; that is a failure only with `--critical-warnings`.

@@ -1,5 +1,6 @@
 //! `stream`: create, list, show, edit and delete streams. Submodules handle messages, reports and backups.
 
+mod account_list;
 pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config;
@@ -7,9 +8,11 @@ pub(crate) mod messages;
 mod replay;
 pub(crate) mod report;
 pub(crate) mod restore;
+pub(crate) mod restored;
 pub(crate) mod show;
+pub(crate) mod snapshot;
 mod template;
-mod unpacked;
+pub(crate) mod unpacked;
 mod view;
 
 use anyhow::bail;

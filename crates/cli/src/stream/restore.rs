@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
-use super::{config, info, is_internal, print};
+use super::{account_list, config, info, is_internal, print, restored};
 use crate::consumer::settings::is_nats_server;
 use crate::files;
 use crate::input::fields;
@@ -37,11 +37,11 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 const RESERVATION_POLL: Duration = Duration::from_millis(250);
 
 /// A backup, with the command's flags applied.
-struct Backup {
-    name: String,
-    archive: PathBuf,
+pub(crate) struct Backup {
+    pub(crate) name: String,
+    pub(crate) archive: PathBuf,
     /// The body of `STREAM.RESTORE`.
-    request: Value,
+    pub(crate) request: Value,
 }
 
 impl Backup {
@@ -70,6 +70,22 @@ impl Backup {
             archive,
             request,
         })
+    }
+
+    /// Restores the stream, and compares it with the backup.
+    pub(crate) async fn restore(&self, session: &Session) -> anyhow::Result<()> {
+        self.send(session, &self.begin(session).await?).await?;
+        self.compare(session).await
+    }
+
+    async fn compare(&self, session: &Session) -> anyhow::Result<()> {
+        restored::check(
+            session,
+            &self.name,
+            &self.archive,
+            &lenient(&self.request["state"]),
+        )
+        .await
     }
 
     /// Begins the restore, and returns the subject for the archive.
@@ -175,6 +191,7 @@ pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     ))?;
     session.out.flush()?;
     backup.send(session, &subject).await?;
+    backup.compare(session).await?;
     if !session.out.json {
         outln!(session, "Restored stream {name:?}\n")?;
     }
@@ -209,6 +226,11 @@ pub(crate) async fn all(session: &Session) -> anyhow::Result<()> {
         "{} restored, {existing} already there",
         human::plural(restored, "stream")
     );
+    if let Some(missing) = account_list::missing(&dirs).context(summary.clone())? {
+        bail!(
+            "{summary}, {failed} failed, and {missing}; copy them from the original, and run the command again"
+        );
+    }
     if failed > 0 {
         bail!("{summary}, {failed} failed; remove the causes, and run the command again");
     }
@@ -279,6 +301,7 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
             if !continues(&current, &saved) {
                 bail!("another stream {name} exists, with {messages}; delete it to restore the backup");
             }
+            backup.compare(session).await?;
             let in_backup = human::plural(saved.messages, "message");
             session.out.status(format_args!(
                 "{name}: already there, with {messages}; the backup has {in_backup}"
@@ -288,7 +311,7 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
         Err(error) if is_api_error(&error, STREAM_NOT_FOUND.err_code) || error.is::<Violation>() => {}
         Err(error) => return Err(error),
     }
-    backup.send(session, &backup.begin(session).await?).await?;
+    backup.restore(session).await?;
     if session.out.json {
         print(session, info(session, name).await?, false)?;
     }

@@ -7,7 +7,7 @@ const COMPRESSED: u8 = 0;
 const UNCOMPRESSED: u8 = 1;
 
 #[derive(Debug, Default)]
-pub(super) struct UnpackedSize {
+pub(crate) struct UnpackedSize {
     /// The start of the current chunk, until its size is known.
     head: Vec<u8>,
     /// The bytes of the current chunk that follow its head.
@@ -16,7 +16,7 @@ pub(super) struct UnpackedSize {
 
 impl UnpackedSize {
     /// Returns the uncompressed size of the chunks that begin in `input`.
-    pub(super) fn add(&mut self, mut input: &[u8]) -> u64 {
+    pub(crate) fn add(&mut self, mut input: &[u8]) -> u64 {
         let mut total = 0;
         loop {
             let skipped = self.rest.min(input.len());

@@ -84,6 +84,34 @@ fn the_restore_of_an_account_can_be_continued() {
     assert_eq!(json(&server, "str state C -j")["state"]["messages"], 2);
 }
 
+#[test]
+fn a_restore_names_what_is_missing() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let restore = format!("backup restore account {}", dir.path().display());
+    fill(&server);
+    ok(&server, "str add A --subjects A --defaults");
+    ok(&server, &format!("backup account {}", dir.path().display()));
+    std::fs::remove_dir_all(dir.path().join("A")).unwrap();
+    ok(&server, "str rm S -f");
+    let error = fails(&server, &restore);
+    assert!(
+        error.contains("1 stream restored") && error.contains("1 stream (A)"),
+        "{error}"
+    );
+    check(&server);
+
+    ok(&server, "str rmm S 7 -f");
+    ok(&server, "con rm S C -f");
+    let again = run(&server, &restore);
+    for difference in [
+        "consumers missing or offline: C",
+        "1 message missing, from sequence 7",
+    ] {
+        assert!(again.out.contains(difference), "{again:?}");
+    }
+}
+
 #[tokio::test]
 async fn an_interrupted_restore_continues_at_once_and_sources_repeat_nothing() {
     let server = Server::start();

@@ -17,7 +17,7 @@ pub const INCOMING: &str = "natterjack.incoming";
 /// Metadata key with the last sequence that the original has copied from each of its sources, separated by commas.
 pub const SOURCE_POSITIONS: &str = "natterjack.source_positions";
 
-/// Maximum number of messages, of removals and of positions in one [`Fill`].
+/// Maximum number of messages, of removals, of positions and of their pending messages in one [`Fill`].
 pub const ENTRIES_MAX: usize = 1024;
 /// A [`Filled::digest`] ends with the message that reaches this size, bytes.
 pub const DIGEST_BYTES_MAX: usize = 1024 * 1024;
@@ -96,6 +96,19 @@ impl Span {
 }
 
 go_struct! {
+    /// A message that a consumer has delivered, and that awaits its ack.
+    #[non_exhaustive]
+    pub struct PendingMessage: "PendingMessage" {
+        /// Its sequence.
+        seq: u64 => "seq", keep;
+        /// How often it was delivered.
+        deliveries: u64 => "deliveries", keep;
+        /// It is delivered again one ack wait after this time.
+        time: GoTime => "time", keep;
+    }
+}
+
+go_struct! {
     /// Where a consumer continues.
     #[non_exhaustive]
     pub struct ConsumerPosition: "ConsumerPosition" {
@@ -107,6 +120,12 @@ go_struct! {
         rewind: u64 => "rewind", omit;
         /// Whether it starts where its deliver policy says, instead.
         by_policy: bool => "by_policy", omit;
+        /// Whether it stays where an earlier request has put it, instead. This is for a long list of `pending`.
+        continues: bool => "continues", omit;
+        /// It has delivered these later messages, in ascending order. Those between them are finished.
+        pending: Vec<PendingMessage> => "pending", omit;
+        /// So are the others up to this sequence.
+        delivered: u64 => "delivered", omit;
     }
 }
 
@@ -132,6 +151,8 @@ go_struct! {
         first_seq: u64 => "first_seq", omit;
         /// Removes these of the messages that were stored before this request.
         remove: Vec<Span> => "remove", omit;
+        /// Whether to overwrite up to [`ENTRIES_MAX`] of them on disk, the shortest runs first.
+        erase: bool => "erase", omit;
         /// Asks for the digest of these messages.
         digest: Option<Span> => "digest", omit;
     }

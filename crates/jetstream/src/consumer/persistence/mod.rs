@@ -5,6 +5,7 @@ pub(super) mod delta;
 pub(super) mod extras;
 mod held;
 pub(super) mod import_export;
+mod incoming;
 #[expect(
     clippy::arithmetic_side_effects,
     reason = "counts and offsets of what is in memory"

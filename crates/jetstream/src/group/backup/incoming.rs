@@ -51,11 +51,13 @@ fn invalid(text: impl std::fmt::Display) -> ApiError {
 }
 
 fn check_bounds(fill: &Fill) -> Result<(), ApiError> {
+    let pending = fill.positions.iter().map(|position| position.pending.len());
     if fill
         .messages
         .len()
         .max(fill.remove.len())
         .max(fill.positions.len())
+        .max(pending.sum())
         > ENTRIES_MAX
     {
         return Err(invalid(format_args!(
@@ -90,6 +92,14 @@ fn filters_of(span: &Span) -> Option<FilterSet> {
     Some(FilterSet::new(vec![Filter::parse(span.subject.as_bytes()).ok()?]))
 }
 
+/// The sequences of the shortest `ranges`, as many as one request erases. Long runs are mostly the work of limits.
+fn to_erase(ranges: &[(u64, u64)]) -> impl Iterator<Item = u64> + use<> {
+    let mut ranges = ranges.to_vec();
+    ranges.sort_by_key(|(first, last)| last.saturating_sub(*first));
+    let seqs = ranges.into_iter().flat_map(|(first, last)| first..=last);
+    seqs.take(ENTRIES_MAX)
+}
+
 impl StreamGroup {
     /// Queues the changes of `fill`. `max_payload` limits the size of its messages.
     ///
@@ -117,6 +127,11 @@ impl StreamGroup {
         }
         let (ranges, has_more) = self.stored_in(&fill.remove);
         self.append_incoming(fill.messages, size_max)?;
+        if fill.erase {
+            for seq in to_erase(&ranges) {
+                self.propose_in_order(&Command::Delete { seq, erase: true }, None);
+            }
+        }
         if fill.last_seq > self.stream.overlay.last_seq.0 {
             self.skip_sequences(Seq(fill.last_seq), fill.last_time.0.clamp(0, TS_NS_MAX));
         }
@@ -252,7 +267,13 @@ impl StreamGroup {
                 // Starting too early only repeats messages.
                 after = 0;
             }
-            self.reset_consumer(id, after.saturating_add(1), now);
+            if !position.continues {
+                self.reset_consumer(id, after.saturating_add(1), now);
+            }
+            if position.delivered > 0 || !position.pending.is_empty() {
+                let store = self.stream.store.as_mut();
+                self.consumers.adopt_pending(id, position, store, now);
+            }
         }
         Ok(())
     }

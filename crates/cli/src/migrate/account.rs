@@ -1,11 +1,12 @@
 //! Runs each step of a migration over all streams of one account.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 
 use super::copy::{self, Sides, StreamCopy};
 use super::original::{Original, Originals};
+use super::origins::{copies_first, still_growing};
 use super::side::{REQUESTS_MAX, Side, concurrently, retry};
 use super::tally::Tally;
 use super::transfer::Pass;
@@ -35,8 +36,8 @@ impl Account {
         Original::get_all(&self.sides.old, &self.excluded).await
     }
 
-    /// Gives the new side a copy for each of `originals` and no others. Returns about how many messages these lack.
-    pub(super) async fn prepare(&mut self, originals: Originals) -> anyhow::Result<u64> {
+    /// Takes `originals` as the streams to move, and deletes the copies of others.
+    async fn select(&mut self, originals: Originals) -> anyhow::Result<()> {
         let new = &self.sides.new;
         let mut others = new.stream_names().await?;
         others.retain(|name| !originals.contains_key(name) && !self.excluded.contains(name));
@@ -53,6 +54,21 @@ impl Account {
             let copy = known.remove(&name).map(|(_, copy)| copy).unwrap_or_default();
             self.streams.insert(name, (original, copy));
         }
+        Ok(())
+    }
+
+    /// Leaves only the copies on nats-server that a cutover has opened.
+    pub(super) async fn clear(&mut self, originals: Originals) -> anyhow::Result<()> {
+        self.select(originals).await?;
+        let cleared = self.each(REQUESTS_MAX, async |sides, original, copy| {
+            copy.clear(&sides.new, original).await
+        });
+        cleared.await.map(drop)
+    }
+
+    /// Gives the new side a copy for each of `originals` and no others. Returns about how many messages these lack.
+    pub(super) async fn prepare(&mut self, originals: Originals) -> anyhow::Result<u64> {
+        self.select(originals).await?;
         let lags = self.each(REQUESTS_MAX, async |sides, original, copy| {
             copy.prepare(&sides.new, original).await
         });
@@ -62,11 +78,31 @@ impl Account {
     pub(super) async fn copy(&mut self, pass: Pass, tally: &Tally) -> anyhow::Result<()> {
         let step = async |sides: &Sides, original: &Original, copy: &mut StreamCopy| {
             if copy.needs(pass, &original.info.state) {
-                copy.run(sides, original.name(), pass, tally).await?;
+                copy.run(sides, original, pass, tally).await?;
             }
             Ok(())
         };
         self.each(TRANSFERS_MAX, step).await.map(drop)
+    }
+
+    /// Appends the latest messages of the streams that keep growing, each before those of its origins.
+    pub(super) async fn extend(&mut self, originals: &Originals, tally: &Tally) -> anyhow::Result<()> {
+        let growing = still_growing(originals);
+        for level in copies_first(originals) {
+            let names: BTreeSet<&str> = level
+                .into_iter()
+                .map(Original::name)
+                .filter(|name| growing.contains(name))
+                .collect();
+            let step = async |sides: &Sides, original: &Original, copy: &mut StreamCopy| {
+                if names.contains(original.name()) {
+                    copy.extend(sides, original.name(), tally).await?;
+                }
+                Ok(())
+            };
+            self.each(TRANSFERS_MAX, step).await?;
+        }
+        Ok(())
     }
 
     /// Runs `step` for up to `limit` streams at a time, and repeats it after temporary errors.

@@ -1,19 +1,21 @@
 //! The life of one copy on the new side: it is created, brought up to date pass by pass, and opened.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use natterjack_jsapi::extensions::incoming::{INCOMING, SOURCE_POSITIONS, is_incoming};
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{errors, json};
 
-use super::consumers::{self, Consumers};
+use super::consumers::{self, Consumers, Given, acks, pause};
 use super::original::{Original, stream_info};
 use super::side::{Side, Temporary, found};
 use super::tally::Tally;
 use super::transfer::{Pass, Transfer};
 use super::writer::Writer;
 use crate::session::{is_api_error, sleep};
+use crate::stream::snapshot::SavedConsumers;
 use crate::view::human::plural;
 use crate::view::output::log;
 
@@ -39,6 +41,8 @@ pub(super) struct StreamCopy {
     /// Whether the last attempt has found another history in the original. A new leader may only have been behind.
     is_suspect: bool,
     consumers: Consumers,
+    /// Where its consumers were put, by name.
+    pub(super) positions: BTreeMap<String, Given>,
     /// Whether a cutover has opened it.
     pub(super) is_open: bool,
 }
@@ -114,33 +118,40 @@ impl StreamCopy {
 
     /// Whether a pass has anything to do for an original in this `state`.
     pub(super) fn needs(&self, pass: Pass, state: &StreamState) -> bool {
-        !self.is_open && (pass != Pass::Live || self.copied.as_ref() != Some(state))
+        let has_changed = self.copied.as_ref() != Some(state);
+        !self.is_open
+            && match pass {
+                Pass::Live => has_changed,
+                Pass::Positions => has_changed || state.consumer_count > 0,
+                Pass::Verify | Pass::Final => true,
+            }
     }
 
+    /// Runs a pass for the stream that was `known` a moment ago.
     pub(super) async fn run(
         &mut self,
         sides: &Sides,
-        name: &str,
+        known: &Original,
         pass: Pass,
         tally: &Tally,
     ) -> anyhow::Result<()> {
+        let name = known.name();
         // Positions are read first: a message that is acknowledged in between must not stay behind its consumer.
-        let positions = match pass {
-            Pass::Final => Some(consumers::list(&sides.old, name).await?),
-            Pass::Live | Pass::Verify => None,
-        };
+        let mut positions = None;
+        if matches!(pass, Pass::Final | Pass::Positions) {
+            let infos = consumers::list(&sides.old, name).await?;
+            let states = match pass {
+                Pass::Final => acks::states(&sides.old, &known.info, &infos).await,
+                _ => SavedConsumers::new(),
+            };
+            positions = Some((consumers::positions(&known.info, &infos, &states), infos));
+        }
         let Some(original) = Original::get(&sides.old, name).await? else {
             return Ok(());
         };
         self.prepare(&sides.new, &original).await?;
-        let state = self.state.take().unwrap_or_default();
-        let writer = Writer::new(&sides.new, name, state);
-        let mut transfer = Transfer {
-            old: &sides.old,
-            original: &original.info,
-            writer,
-            tally,
-        };
+        let mut transfer = self.transfer(sides, &original, tally);
+        transfer.begin(pass).await?;
         if !transfer.is_of_same_stream().await? {
             if std::mem::replace(&mut self.is_suspect, true) {
                 return self
@@ -155,11 +166,16 @@ impl StreamCopy {
             return self.discard(&sides.new, name, "differs from its copy").await;
         }
         let count = |state: &StreamState| state.consumer_count;
-        if let Some(infos) = positions {
+        if let Some((positions, infos)) = positions {
             self.consumers.define(&sides.new, name, &infos).await?;
-            let last_seq = transfer.writer.state.last_seq;
-            let positions = infos.iter().map(|info| consumers::position(info, last_seq));
-            transfer.writer.move_consumers(positions.collect()).await?;
+            self.positions = positions
+                .iter()
+                .map(|(at, given)| (at.consumer.clone(), *given))
+                .collect();
+            transfer
+                .writer
+                .move_consumers(positions.into_iter().map(|(at, _)| at).collect())
+                .await?;
         } else if self.copied.as_ref().map(count) != Some(count(&original.info.state)) {
             let infos = consumers::list(&sides.old, name).await?;
             self.consumers.define(&sides.new, name, &infos).await?;
@@ -167,6 +183,61 @@ impl StreamCopy {
         }
         (self.state, self.copied) = (Some(transfer.writer.state), Some(original.info.state.clone()));
         Ok(())
+    }
+
+    fn transfer<'a>(&mut self, sides: &'a Sides, original: &'a Original, tally: &'a Tally) -> Transfer<'a> {
+        Transfer {
+            old: &sides.old,
+            original: &original.info,
+            writer: Writer::new(
+                &sides.new,
+                original.config(),
+                self.state.take().unwrap_or_default(),
+            ),
+            tally,
+            before: None,
+        }
+    }
+
+    /// Appends what the original `name`, which keeps growing, has got since the final pass.
+    pub(super) async fn extend(&mut self, sides: &Sides, name: &str, tally: &Tally) -> anyhow::Result<()> {
+        let Some(original) = Original::get(&sides.old, name).await?.filter(|_| !self.is_open) else {
+            return Ok(());
+        };
+        self.prepare(&sides.new, &original).await?;
+        let mut transfer = self.transfer(sides, &original, tally);
+        ensure!(
+            transfer.extend().await?,
+            "its copy has not stored the last messages as they were sent"
+        );
+        self.state = Some(transfer.writer.state);
+        Ok(())
+    }
+
+    /// Deletes the copy on nats-server, unless it is open.
+    pub(super) async fn clear(&mut self, new: &Side, original: &Original) -> anyhow::Result<()> {
+        let existing = stream_info(new, original.name(), "").await?;
+        self.is_open = existing.is_some_and(|(info, _)| !is_incoming(&info.config));
+        ensure!(
+            !self.is_open || !original.is_writable(),
+            "it exists on the new side, and is not a copy in progress"
+        );
+        let deleted = async {
+            let deleted = new
+                .request(&format!("STREAM.DELETE.{}", original.name()), &[])
+                .await;
+            found(deleted, &errors::STREAM_NOT_FOUND).map(drop)
+        };
+        if self.is_open { Ok(()) } else { deleted.await }
+    }
+
+    /// Makes the next pass ask the new side for everything.
+    pub(super) fn forget(&mut self) {
+        (self.state, self.copied, self.consumers) = (None, None, Consumers::default());
+    }
+
+    pub(super) fn set_state(&mut self, state: StreamState) {
+        self.state = Some(state);
     }
 
     /// Tells the copy where its sources continue.
@@ -184,10 +255,16 @@ impl StreamCopy {
     }
 
     pub(super) async fn open(&mut self, new: &Side, original: &Original) -> anyhow::Result<()> {
-        if !self.is_open {
-            update(new, original.config()).await?;
-            self.is_open = true;
+        if self.is_open {
+            return Ok(());
         }
+        if new.is_nats_server {
+            pause::resume(new, original.name()).await?;
+            original.reopen(new).await?;
+        } else {
+            update(new, original.config()).await?;
+        }
+        self.is_open = true;
         Ok(())
     }
 
@@ -196,7 +273,7 @@ impl StreamCopy {
     }
 }
 
-async fn update(new: &Side, config: &StreamConfig) -> anyhow::Result<()> {
+pub(super) async fn update(new: &Side, config: &StreamConfig) -> anyhow::Result<()> {
     let call = format!("STREAM.UPDATE.{}", config.name);
     new.request(&call, &json::to_vec(config)).await.map(drop)
 }

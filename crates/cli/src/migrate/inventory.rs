@@ -19,7 +19,11 @@ pub(super) fn gaps(present: impl Iterator<Item = u64>, after: u64, last: u64) ->
     outside(present.map(|seq| (seq, seq)), after, last)
 }
 
-/// The sequences after `after` and up to `last` that are in none of the ascending `runs`.
+/// The sequences after `after` and up to `last` that are in none of the ascending `spans`.
+pub(super) fn gaps_of(spans: &[Span], after: u64, last: u64) -> Vec<Span> {
+    outside(spans.iter().map(|span| (span.first, span.last)), after, last)
+}
+
 fn outside(runs: impl Iterator<Item = (u64, u64)>, mut after: u64, last: u64) -> Vec<Span> {
     let mut gaps = Vec::new();
     for (first, end) in runs.take_while(|(first, _)| *first <= last) {
@@ -46,11 +50,10 @@ pub(super) fn overlap(spans: &[Span], others: &[Span]) -> Vec<Span> {
 
 /// The sequences up to `last` that are in `spans`, and not in `others`.
 pub(super) fn difference(spans: &[Span], others: &[Span], last: u64) -> Vec<Span> {
-    let runs = others.iter().map(|span| (span.first, span.last));
-    overlap(spans, &outside(runs, 0, last))
+    overlap(spans, &gaps_of(others, 0, last))
 }
 
-fn count(spans: &[Span]) -> u64 {
+pub(super) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|span| span.last - span.first + 1).sum()
 }
 
@@ -98,9 +101,15 @@ impl Inventory {
         if known.num_deleted > LIST_MAX {
             return Ok(None);
         }
-        let state = state(side, stream, r#"{"deleted_details":true}"#).await?;
+        Ok(Self::of(
+            &state(side, stream, r#"{"deleted_details":true}"#).await?,
+        ))
+    }
+
+    /// Returns `None` unless `state` lists all deleted sequences.
+    pub(super) fn of(state: &StreamState) -> Option<Self> {
         let last_seq = state.last_seq;
-        Ok(held(&state).map(|held| Self { held, last_seq }))
+        held(state).map(|held| Self { held, last_seq })
     }
 }
 

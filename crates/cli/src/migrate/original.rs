@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use natterjack_jsapi::extensions::incoming::INCOMING;
+use natterjack_jsapi::extensions::tier::RESTORING;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
 use natterjack_jsapi::{errors, versioning};
 use serde_json::{Map, Value, json};
@@ -17,6 +19,8 @@ use crate::typed::from_value;
 
 /// Metadata key of a closed stream, with the fields that closing has replaced.
 const CLOSED: &str = "natterjack.closed";
+/// Metadata key of a closed stream, with its last sequence just before. Natterjack refuses unknown keys with its name.
+const CLOSED_AT: &str = "migrate.closed_at";
 
 /// How long a closed stream must stay unchanged, so that the requests that were in flight have taken effect.
 pub(super) const SETTLE_TIME: Duration = Duration::from_millis(250);
@@ -29,6 +33,10 @@ pub(super) struct Original {
     /// Its info, with the configuration that it has when it is open.
     pub(super) info: StreamInfo,
     pub(super) is_closed: bool,
+    /// Its last sequence just before it was closed.
+    pub(super) closed_at: Option<u64>,
+    /// Whether a cutover has seen the server write to it after it was closed.
+    pub(super) is_restless: bool,
     /// That configuration as the server sent it, so that an update keeps the fields that we do not know.
     open_config: Value,
 }
@@ -73,7 +81,10 @@ fn closed_config(open: &Value, name: &str, fields: &[&str]) -> Value {
 /// Reverts [`closed_config`]. Returns whether `config` was closed.
 fn restore_config(config: &mut Value) -> anyhow::Result<bool> {
     let metadata = config.get_mut("metadata").and_then(Value::as_object_mut);
-    let Some(saved) = metadata.and_then(|metadata| metadata.remove(CLOSED)) else {
+    let Some(saved) = metadata.and_then(|metadata| {
+        metadata.remove(CLOSED_AT);
+        metadata.remove(CLOSED)
+    }) else {
         return Ok(false);
     };
     let replaced: Map<String, Value> = serde_json::from_str(saved.as_str().unwrap_or_default())
@@ -89,12 +100,19 @@ impl Original {
         let Some((mut info, mut open_config)) = stream_info(old, name, "").await? else {
             return Ok(None);
         };
+        let closed_at = info
+            .config
+            .metadata
+            .get(CLOSED_AT)
+            .and_then(|seq| seq.parse().ok());
         let is_closed = restore_config(&mut open_config).with_context(|| format!("stream {name}"))?;
         info.config = from_value(&open_config)?;
         versioning::strip(&mut info.config.metadata);
         Ok(Some(Self {
             info,
             is_closed,
+            closed_at,
+            is_restless: false,
             open_config,
         }))
     }
@@ -103,9 +121,18 @@ impl Original {
     pub(super) async fn get_all(old: &Side, excluded: &[String]) -> anyhow::Result<Originals> {
         let mut names = old.stream_names().await?;
         names.retain(|name| !excluded.contains(name));
-        let steps = names
-            .iter()
-            .map(|name| retry(async || Self::get(old, name).await));
+        let get = async |name: &String| {
+            let original = Self::get(old, name).await?;
+            // A member of a cluster may not find a stream that is starting or moving.
+            if original.is_none() && old.stream_names().await?.contains(name) {
+                return Err(
+                    Temporary(format!("{} lists stream {name}, and does not find it", old.label)).into(),
+                );
+            }
+            Ok(original)
+        };
+        let get = &get;
+        let steps = names.iter().map(|name| retry(async move || get(name).await));
         let all = concurrently(REQUESTS_MAX, steps).await?.into_iter().flatten();
         Ok(all
             .map(|original| (original.name().to_owned(), original))
@@ -125,9 +152,44 @@ impl Original {
         !self.is_closed && !self.config().subjects.is_empty() && !self.config().sealed
     }
 
+    /// Whether it is being restored from a tier, which also makes a stream incoming.
+    pub(super) fn is_tier_restore(&self) -> bool {
+        self.config().metadata.contains_key(RESTORING)
+    }
+
+    /// Makes its sources start after their `positions`, where those are known. That counts for a source of which the stream
+    /// has no message left.
+    pub(super) fn start_sources_after(&mut self, positions: &[Option<u64>]) {
+        let sources = self.open_config.get_mut("sources").and_then(Value::as_array_mut);
+        for (source, position) in sources.into_iter().flatten().zip(positions) {
+            // A source with a consumer of its own takes no start.
+            if let (Some(source), Some(position @ 1..)) = (source.as_object_mut(), *position)
+                && !source.contains_key("consumer")
+            {
+                let start = source.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0);
+                source.remove("opt_start_time");
+                source.insert(
+                    "opt_start_seq".into(),
+                    start.max(position.saturating_add(1)).into(),
+                );
+            }
+        }
+    }
+
+    /// The configuration with which it is restored on nats-server: closed, and marked as a copy.
+    pub(super) fn config_of_restore(&self) -> Value {
+        let mut config = match self.is_closed {
+            true => closed_config(&self.open_config, self.name(), &["subjects"]),
+            false => self.open_config.clone(),
+        };
+        config["metadata"][INCOMING] = self.info.created.to_string().into();
+        config
+    }
+
     pub(super) async fn close(&self, old: &Side) -> anyhow::Result<()> {
         let close = async |fields| {
-            let config = closed_config(&self.open_config, self.name(), fields);
+            let mut config = closed_config(&self.open_config, self.name(), fields);
+            config["metadata"][CLOSED_AT] = self.info.state.last_seq.to_string().into();
             retry(async || self.update(old, &config).await).await
         };
         match close(&["subjects"]).await {
@@ -139,8 +201,9 @@ impl Original {
         }
     }
 
-    pub(super) async fn reopen(&self, old: &Side) -> anyhow::Result<()> {
-        self.update(old, &self.open_config).await
+    /// Gives the stream of this name on `side` the configuration that the original has when it is open.
+    pub(super) async fn reopen(&self, side: &Side) -> anyhow::Result<()> {
+        self.update(side, &self.open_config).await
     }
 
     async fn update(&self, old: &Side, config: &Value) -> anyhow::Result<()> {

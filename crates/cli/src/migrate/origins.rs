@@ -60,8 +60,34 @@ pub(super) fn next_to_close(originals: &Originals) -> Vec<&Original> {
     }
 }
 
-/// The streams that keep growing after the close, since they copy, perhaps through others, from one that does not move.
-pub(super) fn fed_from_outside(originals: &Originals) -> BTreeSet<&str> {
+/// The streams in groups, each before the groups with its origins. In this order no copy gets ahead of its origin's copy.
+pub(super) fn copies_first(originals: &Originals) -> Vec<Vec<&Original>> {
+    let (mut levels, mut rest) = (Vec::new(), originals.values().collect::<Vec<_>>());
+    while !rest.is_empty() {
+        let all = rest.iter().flat_map(|original| origins(original.config()));
+        let local = all.filter(|origin| origin.external.is_none());
+        let copied: BTreeSet<&str> = local.map(|origin| origin.name.as_str()).collect();
+        let (mut later, mut level): (Vec<_>, Vec<_>) = rest
+            .into_iter()
+            .partition(|original| copied.contains(original.name()));
+        // The rest is a cycle.
+        if level.is_empty() {
+            level = std::mem::take(&mut later);
+        }
+        levels.push(level);
+        rest = later;
+    }
+    levels
+}
+
+/// The streams that keep growing after the close: the restless ones, and those that copy, perhaps through others, from
+/// one of them or from one that does not move.
+pub(super) fn still_growing(originals: &Originals) -> BTreeSet<&str> {
+    fed_streams(originals, |original| original.is_restless)
+}
+
+/// The streams that are `chosen`, or copy from one that is or that does not move.
+fn fed_streams(originals: &Originals, chosen: impl Fn(&Original) -> bool) -> BTreeSet<&str> {
     let mut fed = BTreeSet::new();
     loop {
         let is_outside = |origin: &StreamSource| {
@@ -71,7 +97,7 @@ pub(super) fn fed_from_outside(originals: &Originals) -> BTreeSet<&str> {
         };
         let next = originals
             .values()
-            .filter(|original| origins(original.config()).any(is_outside));
+            .filter(|original| chosen(original) || origins(original.config()).any(is_outside));
         let next: BTreeSet<&str> = next.map(Original::name).collect();
         if next == fed {
             return fed;
@@ -89,7 +115,11 @@ pub(super) fn source_positions<'a>(
     quiet_for: Duration,
 ) -> impl Iterator<Item = Option<u64>> + 'a {
     let (config, state) = (original.config(), &original.info.state);
-    let is_fed = !config.sources.is_empty() && fed_from_outside(originals).contains(original.name());
+    let is_fed = !config.sources.is_empty() && fed_streams(originals, |_| false).contains(original.name());
+    let growing = match config.sources.is_empty() {
+        true => BTreeSet::new(),
+        false => still_growing(originals),
+    };
     // A full stream may have refused the last message that it was sent.
     let may_refuse = config.discard == Discard::New
         && (u64::try_from(config.max_msgs).is_ok_and(|max| max > 0 && state.messages >= max)
@@ -105,7 +135,8 @@ pub(super) fn source_positions<'a>(
         }
         let info = original.info.sources.iter().find(is_source)?;
         let is_heard = u64::try_from(info.active.0).is_ok_and(|ns| Duration::from_nanos(ns) < quiet_for);
-        let is_caught_up = info.lag == 0 && info.error.is_none() && is_heard;
+        let is_caught_up =
+            info.lag == 0 && info.error.is_none() && is_heard && !growing.contains(&*source.name);
         is_caught_up.then_some(originals.get(&source.name)?.info.state.last_seq)
     })
 }

@@ -6,7 +6,9 @@ use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use natterjack_client::{Client, RequestError};
+use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::json::{self, GoFields};
+use natterjack_jsapi::paging::UnsteadyList;
 use natterjack_jsapi::{ApiError, errors};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -14,8 +16,12 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::connect::without_password;
+use crate::consumer::settings::is_nats_server;
 use crate::context::Context;
-use crate::session::{Session, is_api_error, parse_response, sleep};
+use crate::jetstream::listing;
+use crate::session::{NoJetStream, Session, is_api_error, parse_response, sleep};
+use crate::stream::backup::version;
+use crate::view::human::first_few;
 use crate::view::output::log;
 
 /// How long a step is repeated. It covers elections and the restart of a server.
@@ -43,6 +49,9 @@ pub(super) struct Side {
     /// Names it in messages, e.g. `the old side (nats://host)`.
     pub(super) label: String,
     pub(super) client: Client,
+    /// Has the same connection, for what other commands do too.
+    pub(super) session: Session,
+    pub(super) is_nats_server: bool,
     api_prefix: String,
 }
 
@@ -50,14 +59,33 @@ impl Side {
     /// Connects to `address`: a saved context, or else URLs, to which the connection flags apply.
     pub(super) async fn open(session: &Session, role: &str, address: &str) -> anyhow::Result<Self> {
         let context = Context::of_side(&session.args, address).with_context(|| format!("the {role} side"))?;
+        let session = session.with_context(context);
+        let client = session
+            .client()
+            .await
+            .with_context(|| format!("the {role} side"))?
+            .clone();
         Ok(Self {
             label: format!("the {role} side ({})", without_password(address)),
-            client: session
-                .connect_to(&context)
-                .await
-                .with_context(|| format!("the {role} side"))?,
-            api_prefix: context.api_prefix(),
+            client,
+            api_prefix: session.context.api_prefix(),
+            is_nats_server: is_nats_server(&session).await?,
+            session,
         })
+    }
+
+    /// The major and minor version of the server that it is connected to.
+    pub(super) fn version(&self) -> (u32, u32) {
+        version(&self.client)
+    }
+
+    /// The usage and limits of the account; `None` if it has no JetStream.
+    pub(super) async fn account_info(&self) -> anyhow::Result<Option<AccountInfo>> {
+        retry(async || match self.call("INFO", &[]).await {
+            Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => Ok(None),
+            result => found(result, &errors::NOT_ENABLED_FOR_ACCOUNT),
+        })
+        .await
     }
 
     /// Calls the API, and returns the body of a successful response.
@@ -91,22 +119,17 @@ impl Side {
 
     /// Calls a paged API, and returns the entries of `field` from all pages.
     pub(super) async fn list(&self, call: &str, field: &str) -> anyhow::Result<Vec<Value>> {
-        let mut all = Vec::new();
-        loop {
-            let body = json!({ "offset": all.len() }).to_string();
-            let mut page: Value =
-                serde_json::from_slice(self.request(call, body.as_bytes()).await?.payload())?;
-            let unanswered = [&page["missing"], &page["offline"]];
-            if let Some(names) = unanswered.into_iter().find(|names| !names.is_null()) {
+        listing::entries(field, async |offset| {
+            let body = json!({ "offset": offset }).to_string();
+            let page: Value = serde_json::from_slice(self.request(call, body.as_bytes()).await?.payload())?;
+            let unanswered = listing::unanswered(&page);
+            if !unanswered.is_empty() {
+                let names = first_few(unanswered.into_iter());
                 return Err(Temporary(format!("{call} on {} lacks {names}", self.label)).into());
             }
-            let entries = page[field].as_array_mut().map(std::mem::take).unwrap_or_default();
-            let is_last = entries.is_empty();
-            all.extend(entries);
-            if is_last || all.len() as u64 >= page["total"].as_u64().unwrap_or(0) {
-                return Ok(all);
-            }
-        }
+            Ok(page)
+        })
+        .await
     }
 
     pub(super) async fn stream_names(&self) -> anyhow::Result<Vec<String>> {
@@ -175,7 +198,7 @@ pub(super) fn found<T>(result: anyhow::Result<T>, missing: &ApiError) -> anyhow:
     }
 }
 
-fn is_temporary(error: &anyhow::Error) -> bool {
+pub(super) fn is_temporary(error: &anyhow::Error) -> bool {
     let codes = [
         errors::CLUSTER_NOT_AVAIL,
         errors::STREAM_OFFLINE,
@@ -188,6 +211,8 @@ fn is_temporary(error: &anyhow::Error) -> bool {
         errors::stream_store_failed(""),
     ];
     error.is::<Temporary>()
+        || error.is::<UnsteadyList>()
+        || error.is::<NoJetStream>()
         || error
             .downcast_ref()
             .is_some_and(|error| !matches!(error, RequestError::Publish(_)))

@@ -12,11 +12,15 @@ use futures_util::future::try_join;
 use natterjack_jsapi::extensions::incoming::{FillMessage, Span};
 use natterjack_jsapi::stream::{Retention, StreamInfo, StreamState};
 
+use super::consumers;
+use super::dropped::{allowance, vanished, vanished_count};
+use super::generated::{removed_by, writes_itself};
 use super::inventory::{self, Inventory, describe, difference, gaps, messages_min, overlap};
 use super::reader::{Reader, next_message, size_of};
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently};
 use super::tally::Tally;
 use super::writer::Writer;
+use crate::stream::restored::replaces_messages;
 use crate::view::human::plural;
 use crate::view::output::log;
 
@@ -32,6 +36,8 @@ const SUBJECTS_MAX: usize = 50_000;
 pub(super) enum Pass {
     /// The original still takes messages. The copy may keep some that were removed meanwhile.
     Live,
+    /// As `Live`, and the consumers get positions that do if the old side is lost.
+    Positions,
     /// As `Live`, and every message is read again and compared.
     Verify,
     /// The original is closed. The copy gets its exact content, and the positions of its consumers.
@@ -48,6 +54,8 @@ pub(super) struct Transfer<'a> {
     pub(super) original: &'a StreamInfo,
     pub(super) writer: Writer<'a>,
     pub(super) tally: &'a Tally,
+    /// The original's messages before the pass has read any.
+    pub(super) before: Option<Inventory>,
 }
 
 impl<'a> Transfer<'a> {
@@ -73,11 +81,22 @@ impl<'a> Transfer<'a> {
         if self.writer.state.messages > 0 {
             self.writer.remove_before(self.original.state.first_seq).await?;
         }
+        let (state, (copied, held)) = (
+            &self.original.state,
+            (self.writer.state.last_seq, self.writer.state.messages),
+        );
+        let unread = [Span::new(copied.saturating_add(1), state.last_seq)];
+        let expected = match &self.before {
+            _ if copied >= state.last_seq => 0,
+            Some(before) => inventory::count(&overlap(&unread, &before.held)),
+            None => state.messages.saturating_sub(held),
+        };
         let Some((subjects, read)) = self.append().await? else {
             return Ok(false);
         };
-        let state = &self.original.state;
-        if self.is_gapless() && self.writer.state.messages < state.messages {
+        let appended = self.writer.state.messages.saturating_sub(held);
+        // A pass also reads the first message, whether it is new or not.
+        if appended < expected || pass != Pass::Final && self.has_shrunk().await? {
             self.inventory().await?;
         }
         let rest = gaps([].into_iter(), read, state.last_seq);
@@ -112,42 +131,97 @@ impl<'a> Transfer<'a> {
 
     async fn inventory(&self) -> anyhow::Result<Option<Inventory>> {
         let (name, state) = (self.name(), &self.original.state);
-        match Inventory::get(self.old, name, state).await? {
-            Some(later) if later.last_seq < state.last_seq => {
-                Err(Temporary(format!("stream {name} has gone back on the old side")).into())
-            }
-            Some(later) => self.check_none_dropped(&later).map(|()| Some(later)),
-            None => Ok(None),
+        let later = Inventory::get(self.old, name, state).await?;
+        if later
+            .as_ref()
+            .is_some_and(|later| later.last_seq < state.last_seq)
+        {
+            return Err(Temporary(format!("stream {name} has gone back on the old side")).into());
         }
+        self.check_none_dropped(later.as_ref()).await?;
+        Ok(later)
     }
 
-    /// Whether the original had no gap when the pass began, and makes none by itself.
-    fn is_gapless(&self) -> bool {
-        let config = &self.original.config;
-        let removes_any = config.retention != Retention::Limits
-            || config.max_msgs_per_subject > 0
-            || config.allow_rollup_hdrs
-            || config.allow_msg_ttl;
-        self.original.state.num_deleted == 0 && !removes_any
+    /// Whether the original has lost more messages during this pass than its new ones explain.
+    async fn has_shrunk(&self) -> anyhow::Result<bool> {
+        let (config, state) = (&self.original.config, &self.original.state);
+        if config.retention != Retention::Limits {
+            return Ok(false);
+        }
+        let later = inventory::state(self.old, self.name(), "").await?;
+        let allowed = allowance(config, later.last_seq.saturating_sub(state.last_seq));
+        Ok(allowed.is_some_and(|allowed| vanished_count(state, &later) > allowed.max(1)))
     }
 
-    /// Fails if a run of messages has vanished from a gapless original. When a read meets a truncated block, nats-server
-    /// deletes the rest of that block, and does not report it as lost.
-    fn check_none_dropped(&self, later: &Inventory) -> anyhow::Result<()> {
-        let Some(first) = later.held.first().filter(|_| self.is_gapless()) else {
+    /// Notes which messages the original has before any is read, unless that takes a long list for a short pass.
+    pub(super) async fn begin(&mut self, pass: Pass) -> anyhow::Result<()> {
+        let (state, copy) = (&self.original.state, &self.writer.state);
+        let reads_all = pass == Pass::Verify || copy.last_seq == 0;
+        let reads_some = state.last_seq > copy.last_seq && state.num_deleted <= SHORT_LIST_MAX;
+        // Acks remove messages all the time, and only an unread block is at risk.
+        if !reads_all && self.original.config.retention != Retention::Limits {
             return Ok(());
+        }
+        self.before = Inventory::of(state);
+        if self.before.is_none() && (reads_all || reads_some) {
+            self.before = Inventory::get(self.old, self.name(), state).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if messages have been [dropped](super::dropped) since the pass began. `later` is the original's inventory.
+    async fn check_none_dropped(&self, later: Option<&Inventory>) -> anyhow::Result<()> {
+        let (config, state) = (&self.original.config, &self.original.state);
+        let is_consumed = config.retention != Retention::Limits;
+        let (count, last_seq, what) = match (&self.before, later) {
+            (Some(before), Some(later)) => {
+                let mut spans = vanished(before, later, 0);
+                if is_consumed && !spans.is_empty() {
+                    spans = vanished(before, later, self.consumed().await?);
+                }
+                (inventory::count(&spans), later.last_seq, describe(&spans))
+            }
+            _ if !is_consumed => {
+                let later = inventory::state(self.old, self.name(), "").await?;
+                let count = vanished_count(state, &later);
+                (count, later.last_seq, plural(count, "message"))
+            }
+            _ => return Ok(()),
         };
-        let last = self.original.state.last_seq;
-        let mut dropped = difference(&[Span::new(first.first, u64::MAX)], &later.held, last);
-        dropped.retain(|span| span.first < span.last);
+        let allowed = allowance(config, last_seq.saturating_sub(state.last_seq));
         ensure!(
-            dropped.is_empty(),
-            "{} has dropped {} while it was read, as it does with a damaged file. Look into its log: if they were \
+            allowed.is_none_or(|allowed| count <= allowed.max(1)),
+            "{} has dropped {what} while it was read, as it does with a damaged file. Look into its log: if they were \
              deleted on purpose, run the command again, which also removes them from the copy",
-            self.old.label,
-            describe(&dropped)
+            self.old.label
         );
         Ok(())
+    }
+
+    /// The sequence up to which acks may have removed messages. Without a listed consumer, that of a source may be at work.
+    async fn consumed(&self) -> anyhow::Result<u64> {
+        let infos = consumers::list_all(self.old, self.name()).await?;
+        Ok(infos
+            .iter()
+            .map(|info| info.delivered.stream_seq)
+            .max()
+            .unwrap_or(u64::MAX))
+    }
+
+    /// Appends what the original has written since the final pass, and removes only what those messages remove. That pass
+    /// may have followed a removal whose cause it had not copied, such as the message of a completed schedule.
+    pub(super) async fn extend(&mut self) -> anyhow::Result<bool> {
+        let Some((_, read)) = self.append().await? else {
+            return Ok(false);
+        };
+        let state = &self.original.state;
+        if self
+            .are_gone(&gaps([].into_iter(), read, state.last_seq), &mut None)
+            .await?
+        {
+            self.writer.set_range(state).await?;
+        }
+        Ok(true)
     }
 
     /// Fails unless the old side can read the first of the `missing` messages, which it has by its inventory.
@@ -186,8 +260,8 @@ impl<'a> Transfer<'a> {
     /// Copies the new messages. Returns the subjects on which they may have replaced older ones, and how far it has read.
     async fn append(&mut self) -> anyhow::Result<Option<(BTreeSet<String>, u64)>> {
         let (config, state) = (&self.original.config, &self.original.state);
-        let replaces =
-            (config.max_msgs_per_subject > 0 || config.allow_rollup_hdrs) && self.writer.state.messages > 0;
+        let has_earlier = self.writer.state.messages > 0;
+        let replaces = replaces_messages(config) && has_earlier;
         let after = self.writer.state.last_seq.max(state.first_seq.saturating_sub(1));
         let mut reader = Reader::new(self.old, self.name(), after, state.last_seq);
         let (mut subjects, mut next) = (BTreeSet::new(), reader.next().await?);
@@ -197,11 +271,17 @@ impl<'a> Transfer<'a> {
             }
             self.warn_of_replaced_bytes(&batch.messages);
             let (count, bytes) = (batch.messages.len(), batch.messages.iter().map(size_of).sum());
+            let generated = batch
+                .messages
+                .iter()
+                .filter(|_| has_earlier && writes_itself(config));
+            let removed = generated.flat_map(removed_by).collect();
             let is_intact;
             (next, is_intact) = try_join(reader.next(), self.writer.append(batch.messages)).await?;
             if !is_intact {
                 return Ok(None);
             }
+            self.writer.remove(removed).await?;
             self.tally.add_copied(count, bytes);
         }
         Ok(Some((subjects, reader.position)))

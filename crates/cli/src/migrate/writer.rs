@@ -4,12 +4,28 @@ use natterjack_jsapi::extensions::incoming::{
     ConsumerPosition, DIGEST_BYTES_MAX, Digest, ENTRIES_MAX, FILL, Fill, FillMessage, Filled, Span,
 };
 use natterjack_jsapi::json;
-use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::stream::{Retention, StreamConfig, StreamState};
 
 use super::side::Side;
+use crate::stream::restored::{removes_messages, replaces_messages};
 
 /// Size of a request or of a list's entry without their texts, at most, bytes.
 const OVERHEAD_BYTES: usize = 256;
+/// Size of a pending message in a position, at most, bytes.
+const PENDING_BYTES: usize = 128;
+
+/// The old side does not tell a secure erase from other removals, so the copy erases what it removes. That is slow, which
+/// leaves only a few where the stream removes messages all the time. Returns the limits for the oldest and for the others.
+fn erased_max(config: &StreamConfig) -> (u64, u64) {
+    let limit = |is_routine| match (config.deny_delete, is_routine) {
+        (true, _) => 0,
+        (false, true) => 8,
+        (false, false) => 256,
+    };
+    let removes_any =
+        config.retention != Retention::Limits || replaces_messages(config) || config.allow_msg_ttl;
+    (limit(removes_messages(config)), limit(removes_any))
+}
 
 /// The size of `text` in JSON, at most.
 fn text_size(text: &str) -> usize {
@@ -44,14 +60,17 @@ pub(super) struct Writer<'a> {
     call: String,
     /// The copy's state after the last request.
     pub(super) state: StreamState,
+    /// How many of the oldest messages, and how many others, are erased at once.
+    erased_max: (u64, u64),
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(new: &'a Side, stream: &str, state: StreamState) -> Self {
+    pub(super) fn new(new: &'a Side, config: &StreamConfig, state: StreamState) -> Self {
         Self {
             new,
-            call: format!("{FILL}.{stream}"),
+            call: format!("{FILL}.{}", config.name),
             state,
+            erased_max: erased_max(config),
         }
     }
 
@@ -105,6 +124,13 @@ impl<'a> Writer<'a> {
     /// Gives the copy the first sequence of `original` and its last one.
     pub(super) async fn set_range(&mut self, original: &StreamState) -> anyhow::Result<()> {
         let first_seq = original.first_seq.min(original.last_seq.saturating_add(1));
+        let passed = first_seq
+            .saturating_sub(self.state.first_seq)
+            .min(self.state.messages);
+        if (1..=self.erased_max.0).contains(&passed) {
+            self.send_removals(vec![Span::new(0, first_seq - 1)], true)
+                .await?;
+        }
         if original.last_seq > self.state.last_seq || first_seq > self.state.first_seq {
             self.send(|fill| {
                 (fill.last_seq, fill.last_time) = (original.last_seq, original.last_ts);
@@ -124,23 +150,60 @@ impl<'a> Writer<'a> {
         .await
     }
 
-    pub(super) async fn remove(&mut self, spans: Vec<Span>) -> anyhow::Result<()> {
+    /// Removes `spans`, and erases the shortest of those without a subject.
+    pub(super) async fn remove(&mut self, mut spans: Vec<Span>) -> anyhow::Result<()> {
+        let length = |span: &Span| (span.last.saturating_sub(span.first)).saturating_add(1);
+        spans.sort_by_key(length);
+        let mut left = self.erased_max.1;
+        let (erased, others) = spans.into_iter().partition(|span| {
+            let fits = span.subject.is_empty() && length(span) <= left;
+            left -= if fits { length(span) } else { 0 };
+            fits
+        });
+        self.send_removals(erased, true).await?;
+        self.send_removals(others, false).await
+    }
+
+    async fn send_removals(&mut self, spans: Vec<Span>, erase: bool) -> anyhow::Result<()> {
         for run in runs(spans, self.room(), |span| {
             text_size(&span.subject) + OVERHEAD_BYTES
         }) {
-            while self.send(|fill| fill.remove.clone_from(&run)).await?.more {}
+            while self
+                .send(|fill| (fill.remove, fill.erase) = (run.clone(), erase))
+                .await?
+                .more
+            {}
         }
         Ok(())
     }
 
     pub(super) async fn move_consumers(&mut self, positions: Vec<ConsumerPosition>) -> anyhow::Result<()> {
-        for run in runs(positions, self.room(), |at| {
-            text_size(&at.consumer) + OVERHEAD_BYTES
-        }) {
+        // This also keeps the pending messages of a request below `ENTRIES_MAX`.
+        let room = self.room().min(ENTRIES_MAX * PENDING_BYTES);
+        let size = |at: &ConsumerPosition| {
+            text_size(&at.consumer) + OVERHEAD_BYTES + at.pending.len() * PENDING_BYTES
+        };
+        let parts = positions
+            .into_iter()
+            .flat_map(|position| split(position, (room / 2 / PENDING_BYTES).max(1)));
+        for run in runs(parts.collect(), room, size) {
             self.send(|fill| fill.positions = run).await?;
         }
         Ok(())
     }
+}
+
+/// Splits `position` into parts with up to `limit` pending messages. After each, the consumer has skipped nothing.
+fn split(mut position: ConsumerPosition, limit: usize) -> Vec<ConsumerPosition> {
+    let mut parts = Vec::new();
+    while position.pending.len() > limit {
+        let rest = position.pending.split_off(limit);
+        let mut part = position.clone();
+        (part.delivered, position.pending, position.continues) = (0, rest, true);
+        parts.push(part);
+    }
+    parts.push(position);
+    parts
 }
 
 fn span_of(run: &[FillMessage]) -> Option<Span> {

@@ -1,6 +1,6 @@
 //! What arrives on the new side: every kind of stream, the changes between two runs, and the consumers' positions.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::Client;
@@ -10,7 +10,7 @@ use natterjack_tests::{
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use super::{LIMIT, ask, assert_same, create, create_consumer, info, migrate, publish_all, sides};
+use super::{LIMIT, ask, assert_same, create, create_consumer, info, migrate, publish_all, sides, work};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -18,25 +18,7 @@ fn repeated(subject: &str, count: usize) -> Vec<String> {
     vec![subject.to_owned(); count]
 }
 
-/// Takes `count` messages of a consumer, acknowledges those that `acks` chooses, and returns the sequences.
-async fn work(
-    server: &Server,
-    (stream, name): (&str, &str),
-    count: usize,
-    acks: fn(u64) -> bool,
-) -> Outcome<Vec<u64>> {
-    let (client, jetstream) = (server.client().await?, server.jetstream().await?);
-    let mut seqs = Vec::new();
-    for message in patient::take(&jetstream.get_consumer_from_stream(name, stream).await?, count).await? {
-        seqs.push(message.info()?.stream_sequence);
-        if acks(message.info()?.stream_sequence) {
-            patient::acknowledge(&client, &message, "+ACK").await?;
-        }
-    }
-    Ok(seqs)
-}
-
-async fn has(client: &Client, stream: &str, count: u64, last_seq: u64) -> Outcome {
+pub(super) async fn has(client: &Client, stream: &str, count: u64, last_seq: u64) -> Outcome {
     eventually(stream, SOON, || async {
         let state = &info(client, stream).await?["state"];
         Ok((state["messages"] == count && state["last_seq"] == last_seq).then_some(()))
@@ -44,7 +26,7 @@ async fn has(client: &Client, stream: &str, count: u64, last_seq: u64) -> Outcom
     .await
 }
 
-async fn fill_all_kinds(old: &Server) -> Outcome {
+pub(super) async fn fill_all_kinds(old: &Server) -> Outcome {
     let (client, jetstream) = (old.client().await?, old.jetstream().await?);
     for config in [
         json!({"name": "S", "subjects": ["s.>"], "republish": {"src": "s.>", "dest": "again.>"}, "metadata": {"a": "b"}}),
@@ -146,7 +128,7 @@ async fn every_kind_moves(program: Option<PathBuf>) -> Outcome {
         .await?;
     assert!(file == [3; 300_000]);
 
-    assert_eq!(work(&new, ("S", "all"), 2, |_| true).await?, [4, 5]);
+    assert_eq!(work(&new, ("S", "all"), 2, |_| true).await?, [4, 7]);
     assert_eq!(work(&new, ("S", "new"), 2, |_| true).await?, [11, 12]);
     assert_eq!(work(&new, ("JOBS", "w"), 2, |_| true).await?, [2, 7]);
     assert_eq!(work(&new, ("NEWS", "r"), 1, |_| true).await?, [4]);
@@ -174,6 +156,41 @@ fn every_kind_of_stream_moves_from_each_version() -> Outcome {
             every_kind_moves(Some(program)).await?;
         }
         Ok(())
+    })
+}
+
+/// Whether a file below `folder` contains `text`.
+fn has_text(folder: &Path, text: &[u8]) -> bool {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .any(|path| match std::fs::read(&path) {
+            Ok(content) => content.windows(text.len()).any(|bytes| bytes == text),
+            Err(_) => has_text(&path, text),
+        })
+}
+
+#[test]
+#[ignore = "slow"]
+fn erased_messages_leave_the_files_of_the_copy() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let before = old.client().await?;
+        create(&before, json!({"name": "S"})).await?;
+        for text in ["secret", "kept", "secret", "secret", "kept", "secret"] {
+            patient::publish(&before, "S", &[], text.into()).await?;
+        }
+        migrate(old.url(), new.url(), &[]).await?;
+        assert!(has_text(new.dir(), b"secret"));
+        for seq in [1, 3, 4, 6] {
+            ask(&before, "STREAM.MSG.DELETE.S", &json!({"seq": seq})).await?;
+        }
+        migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        assert_same(&before, &new.client().await?).await?;
+        eventually("the erasure", SOON, || async {
+            Ok((!has_text(new.dir(), b"secret")).then_some(()))
+        })
+        .await
     })
 }
 

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
-use natterjack_tests::{Outcome, Server, cluster, eventually, patient, run_within};
+use natterjack_tests::{Outcome, Server, cluster, earlier_nats_server, eventually, patient, run_within};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use super::{LIMIT, ask, assert_same, create, end, info, migrate, publish_all, sides, start};
+use super::{
+    LIMIT, ask, assert_same, create, create_consumer, end, info, migrate, publish_all, sides, start,
+};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -41,6 +43,29 @@ fn the_plan_names_what_is_needed_and_changes_nothing() -> Outcome {
             json!(["BOTH"])
         );
         assert_eq!(info(&before, "BIG").await?["config"]["subjects"], json!(["BIG"]));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn the_plan_names_what_the_new_side_would_refuse() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(Some(earlier_nats_server("2.10")?), "").await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        create(&before, json!({"name": "EVENTS", "subjects": ["*.events"]})).await?;
+        create(&before, json!({"name": "S"})).await?;
+        create_consumer(&before, "S", "hasty", json!({"ack_wait": -1})).await?;
+        create(&after, json!({"name": "OTHER", "subjects": ["S"]})).await?;
+        let done = end(start(old.url(), new.url(), &["--plan"])?).await?;
+        assert_eq!(done.status.code(), Some(1));
+        for need in [
+            "stream EVENTS, which it refuses",
+            "consumer hasty of S",
+            "OTHER, which has subjects of S",
+        ] {
+            assert!(done.stderr.contains(need), "{done:?}");
+        }
         Ok(())
     })
 }
@@ -146,9 +171,14 @@ fn several_accounts_move_together() -> Outcome {
     run_within(LIMIT, async {
         let account =
             |name| format!("{name} {{ jetstream: enabled, users: [{{user: {name}, password: {name}}}] }}");
+        let system = "SYS { users: [{user: sys, password: sys}] }";
         let (old, new) = sides(
             None,
-            &format!("accounts {{ {}, {} }}", account("a"), account("b")),
+            &format!(
+                "accounts {{ {}, {}, {system} }}, system_account: SYS",
+                account("a"),
+                account("b")
+            ),
         )
         .await?;
         let url = |server: &Server, user| format!("nats://{user}:{user}@{}", server.address());
@@ -160,6 +190,14 @@ fn several_accounts_move_together() -> Outcome {
             create(&client, json!({"name": "S"})).await?;
             patient::publish(&client, "S", &[], user.into()).await?;
         }
+        let with_system = ["--from", &url(&old, "sys"), "--cutover", "-f"];
+        let refused = end(start(&url(&old, "a"), &url(&new, "a"), &with_system)?).await?;
+        let needs: Vec<&str> = refused.stderr.lines().collect();
+        let need = "--from and --to for the account b, which has 1 stream";
+        assert!(
+            !refused.status.success() && matches!(needs[..], [only] if only.ends_with(need)),
+            "{refused:?}"
+        );
         let shared = ["--from", &url(&old, "b"), "--to", &url(&new, "a")];
         let refused = end(start(&url(&old, "a"), &url(&new, "a"), &shared)?).await?;
         assert!(refused.stderr.contains("are the same account"), "{refused:?}");
@@ -168,6 +206,8 @@ fn several_accounts_move_together() -> Outcome {
             &url(&old, "b"),
             "--to",
             &url(&new, "b"),
+            "--from",
+            &url(&old, "sys"),
             "--cutover",
             "-f",
         ];

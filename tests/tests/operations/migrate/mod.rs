@@ -1,8 +1,11 @@
 //! `natterjack migrate` between running servers.
 
+mod back;
+mod consumers;
 mod content;
 mod cutover;
 mod live;
+mod restless;
 mod unreadable;
 
 use std::path::PathBuf;
@@ -143,4 +146,22 @@ async fn publish_all(client: &Client, subjects: impl IntoIterator<Item = String>
         }
     }
     Ok(())
+}
+
+/// Takes `count` messages of a consumer, acknowledges those that `acks` chooses, and returns the sequences.
+async fn work(
+    server: &Server,
+    (stream, name): (&str, &str),
+    count: usize,
+    acks: fn(u64) -> bool,
+) -> Outcome<Vec<u64>> {
+    let (client, jetstream) = (server.client().await?, server.jetstream().await?);
+    let mut seqs = Vec::new();
+    for message in patient::take(&jetstream.get_consumer_from_stream(name, stream).await?, count).await? {
+        seqs.push(message.info()?.stream_sequence);
+        if acks(message.info()?.stream_sequence) {
+            patient::acknowledge(&client, &message, "+ACK").await?;
+        }
+    }
+    Ok(seqs)
 }

@@ -6,7 +6,7 @@ use async_nats::Client;
 use natterjack_tests::{Outcome, Server, nats_server, patient, run_within};
 use serde_json::json;
 
-use super::{LIMIT, create, end, info, messages, migrate, sides, start};
+use super::{LIMIT, ask, create, create_consumer, end, info, messages, migrate, sides, start};
 
 /// They fill four blocks.
 const MESSAGES: u64 = 100;
@@ -132,6 +132,40 @@ fn messages_that_a_read_makes_the_old_side_drop_are_no_deletions() -> Outcome {
             );
             let kept = &info(&new.client().await?, "S").await?["state"]["messages"];
             assert_eq!(*kept == MESSAGES, is_copied);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn a_bucket_or_a_queue_that_drops_messages_stops_the_move_too() -> Outcome {
+    run_within(LIMIT, async {
+        for (retention, per_subject, number, is_copied) in [
+            ("limits", 1, 2, false),
+            ("limits", 1, 1, true),
+            ("workqueue", -1, 2, false),
+        ] {
+            let (mut old, new) = sides(Some(nats_server()?), "").await?;
+            let client = old.client().await?;
+            let config = json!({"name": "S", "subjects": ["s.*"], "max_bytes": 120_000, "retention": retention,
+                "max_msgs_per_subject": per_subject});
+            create(&client, config).await?;
+            create_consumer(&client, "S", "w", json!({})).await?;
+            for seq in 1..=MESSAGES {
+                publish(&client, &format!("s.{seq}"), "first").await?;
+            }
+            ask(&client, "STREAM.MSG.DELETE.S", &json!({"seq": 90})).await?;
+            if is_copied {
+                migrate(old.url(), new.url(), &[]).await?;
+            }
+            let block = uncached(&mut old, number).await?;
+            std::fs::write(&block, &std::fs::read(&block)?[..10_000])?;
+            let done = end(start(old.url(), new.url(), &["--cutover", "-f"])?).await?;
+            assert!(
+                !done.status.success() && done.stderr.contains("has dropped"),
+                "{retention} {number}: {done:?}"
+            );
         }
         Ok(())
     })

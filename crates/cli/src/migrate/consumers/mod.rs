@@ -1,12 +1,19 @@
 //! Creates the consumers of a copy, and derives where each continues.
 
+pub(super) mod acks;
+pub(super) mod pause;
+
 use std::collections::BTreeMap;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, CreateRequest, DeliverPolicy};
 use natterjack_jsapi::extensions::incoming::ConsumerPosition;
+use natterjack_jsapi::stream::StreamInfo;
 use natterjack_jsapi::{Nanos, errors, json, versioning};
 
-use super::side::{REQUESTS_MAX, Side, concurrently, found};
+use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, found};
+use crate::input::values::now;
+use crate::jetstream::listing::Unavailable;
+use crate::stream::snapshot::SavedConsumers;
 use crate::typed::from_value;
 
 /// Whether a consumer moves. Applications use named consumers with a long inactive threshold like durable ones, whereas
@@ -16,21 +23,85 @@ fn moves(config: &ConsumerConfig) -> bool {
         || (config.ack_policy != AckPolicy::None && config.inactive_threshold >= Nanos::from_secs(60))
 }
 
-/// The consumers of `stream` that move.
-pub(super) async fn list(side: &Side, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
+/// All consumers of `stream`.
+pub(super) async fn list_all(side: &Side, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
     let listed = side.list(&format!("CONSUMER.LIST.{stream}"), "consumers").await;
-    let listed = found(listed, &errors::STREAM_NOT_FOUND)?.unwrap_or_default();
-    let mut infos = listed
+    let Some(listed) = found(listed, &errors::STREAM_NOT_FOUND)? else {
+        if side.stream_names().await?.iter().any(|name| name == stream) {
+            return Err(Temporary(format!(
+                "{} lists stream {stream}, and does not find it",
+                side.label
+            ))
+            .into());
+        }
+        return Ok(Vec::new());
+    };
+    let infos = listed
         .iter()
         .map(from_value)
         .collect::<anyhow::Result<Vec<ConsumerInfo>>>()?;
-    infos.retain(|info| moves(&info.config));
+    // Without a leader a replica answers, and may lack deliveries.
+    match infos
+        .iter()
+        .filter(|info| moves(&info.config))
+        .find_map(|info| Unavailable::if_leaderless(&info.name, info.cluster.as_ref()))
+    {
+        Some(lost) => {
+            Err(Temporary(format!("consumer {} of {stream} has {}", lost.name, lost.reason)).into())
+        }
+        None => Ok(infos),
+    }
+}
+
+/// The consumers of `stream` that move, with the configurations that they have when the stream is open.
+pub(super) async fn list(side: &Side, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
+    let mut infos = list_all(side, stream).await?;
+    infos.retain_mut(|info| {
+        pause::restore_config(&mut info.config);
+        moves(&info.config)
+    });
     Ok(infos)
 }
 
-/// Where the consumer `info` continues in a copy that ends at `last_seq`. nats-server does not tell which messages are
+/// The position that the copy of a consumer was given.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Given {
+    /// The last sequence that it has passed, unless the new side has worked that out.
+    pub(super) delivered: Option<u64>,
+    /// The most finished messages that it gets again.
+    pub(super) repeats: u64,
+}
+
+/// Where the consumers `infos` of `stream` continue: exactly where their `states` tell that, and otherwise by their infos.
+pub(super) fn positions(
+    stream: &StreamInfo,
+    infos: &[ConsumerInfo],
+    states: &SavedConsumers,
+) -> Vec<(ConsumerPosition, Given)> {
+    let place = |info: &ConsumerInfo| {
+        let repeats = acks::above_floor(info, stream);
+        let state = states.get(&info.name).filter(|_| repeats > 0);
+        if let Some(exact) = state.and_then(|(_, state)| acks::position(info, state, now())) {
+            let delivered = Some(exact.delivered);
+            return (
+                exact,
+                Given {
+                    delivered,
+                    repeats: 0,
+                },
+            );
+        }
+        let at = position(info, stream.state.last_seq);
+        let delivered =
+            (!at.by_policy && at.rewind == 0 && info.delivered.stream_seq > 0).then_some(at.after);
+        (at, Given { delivered, repeats })
+    };
+    infos.iter().map(place).collect()
+}
+
+/// Where the consumer `info` continues in a stream that ended at `last_seq` before. An info does not tell which messages are
 /// pending, so this is the latest position before which none can be.
-pub(super) fn position(info: &ConsumerInfo, last_seq: u64) -> ConsumerPosition {
+fn position(info: &ConsumerInfo, last_seq: u64) -> ConsumerPosition {
     let (delivered, floor) = (&info.delivered, &info.ack_floor);
     let mut position = ConsumerPosition::default();
     position.consumer.clone_from(&info.name);

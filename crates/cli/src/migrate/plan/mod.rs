@@ -1,20 +1,26 @@
 //! `--plan`, and the checks that precede every copy. Changes nothing.
 
+pub(super) mod accounts;
+mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
-use natterjack_client::RequestError;
 use natterjack_jsapi::account::{AccountInfo, Limits};
+use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming::{FILL, is_incoming};
 use natterjack_jsapi::stream::{Retention, Storage, StreamConfig, StreamInfo};
+use natterjack_subject::collides;
 
 use super::account::Account;
-use super::consumers;
+use super::consumers::{self, acks, pause};
+use super::cutover::backups::estimate;
 use super::original::{Original, Originals, stream_info};
 use super::origins::origins;
 use super::side::{REQUESTS_MAX, Side, concurrently, found, retry};
 use crate::session::Session;
+use crate::stream::restored::removes_messages;
 use crate::view::human::{self, first_few, plural};
 use crate::view::output::log;
 use crate::view::{Cell, Table};
@@ -26,49 +32,97 @@ struct Findings {
     needs: BTreeSet<String>,
     /// These cannot be checked from an account, or only limit the result.
     notes: BTreeSet<String>,
+    repeats: Vec<String>,
 }
 
-/// Checks the accounts, and with `--plan` lists their streams. Returns whether nothing is needed first.
-pub(super) async fn check(session: &Session, accounts: &[Account]) -> anyhow::Result<bool> {
-    let mut is_ready = true;
+/// The name of a stream that does not exist.
+const PROBE: &str = "natterjack-migrate-probe";
+
+/// The consumers that move, by stream.
+type Moving<'a> = BTreeMap<&'a String, Vec<ConsumerInfo>>;
+
+/// The result of the checks.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Whether something is needed first.
+    pub(super) is_blocked: bool,
+    /// Describes each consumer that would get finished messages again.
+    pub(super) repeats: Vec<String>,
+}
+
+/// Checks the accounts, and with `--plan` lists their streams. `systems` are users of the old side's system account.
+pub(super) async fn check(session: &Session, accounts: &[Account], systems: &[Side]) -> anyhow::Result<Plan> {
+    let mut plan = Plan::default();
     for account in accounts {
-        let (old, new) = (&account.sides.old, &account.sides.new);
-        let old_account = account_info(old)
-            .await?
-            .with_context(|| format!("{} has no JetStream for this account", old.label))?;
-        let originals = account.originals().await?;
-        ensure!(
-            session.args.is_on("cutover") || !originals.values().any(|original| original.is_closed),
-            "a cutover has closed {} to publishers; complete it with --cutover, or undo it with --rollback",
-            old.label
-        );
-        let mut findings = Findings::default();
-        findings.check_new_side(account, &old_account, &originals).await?;
-        originals
-            .values()
-            .for_each(|original| findings.check_stream(original.config(), new, &originals));
-        let names = old.stream_names().await?;
-        for name in account.excluded.iter().filter(|name| names.contains(name)) {
-            findings.notes.insert(format!(
-                "Stream {name} is excluded, and stays open on the old side"
-            ));
-        }
+        let findings = check_account(session, account).await?;
         if session.args.is_on("plan") {
-            session.out.table(&list(old, &originals, &mut findings).await?)?;
-            for note in &findings.notes {
+            for note in findings.notes.iter().chain(&findings.repeats) {
                 session.out.status(format_args!("Note: {note}"))?;
             }
         }
         session.out.flush()?;
         for need in &findings.needs {
-            log(format_args!("Needed first on {}: {need}", new.label));
+            log(format_args!(
+                "Needed first on {}: {need}",
+                account.sides.new.label
+            ));
         }
-        is_ready &= findings.needs.is_empty();
+        plan.is_blocked |= !findings.needs.is_empty();
+        plan.repeats.extend(findings.repeats);
     }
-    if is_ready && session.args.is_on("plan") {
+    for system in systems {
+        for need in accounts::uncovered(system, accounts).await? {
+            log(format_args!("Needed first: {need}"));
+            plan.is_blocked = true;
+        }
+    }
+    if !plan.is_blocked && session.args.is_on("plan") {
         session.out.status(format_args!("Nothing is needed first."))?;
     }
-    Ok(is_ready)
+    Ok(plan)
+}
+
+async fn check_account(session: &Session, account: &Account) -> anyhow::Result<Findings> {
+    let (old, new) = (&account.sides.old, &account.sides.new);
+    let old_account = old.account_info().await?;
+    let old_account =
+        old_account.with_context(|| format!("{} has no JetStream for this account", old.label))?;
+    let originals = account.originals().await?;
+    ensure!(
+        session.args.is_on("cutover") || !originals.values().any(|original| original.is_closed),
+        "a cutover has closed {} to publishers; complete it with --cutover, or undo it with --rollback",
+        old.label
+    );
+    let steps = originals.iter().map(
+        async |(name, original)| match original.info.state.consumer_count {
+            0 => Ok((name, Vec::new())),
+            _ => Ok((name, retry(async || consumers::list(old, name).await).await?)),
+        },
+    );
+    let moving: Moving<'_> = concurrently(REQUESTS_MAX, steps).await?.into_iter().collect();
+    let mut findings = Findings::default();
+    if let Some(info) = findings.check_new_side(account, &old_account, &originals).await? {
+        findings.check_rules(new, &info, &originals, &moving).await?;
+        if new.is_nats_server {
+            findings.check_way_back(session, old, &originals, &moving).await?;
+        }
+    }
+    for (original, infos) in originals.values().zip(moving.values()) {
+        findings.check_stream(original.config(), new, &originals);
+        findings.check_acks(old, &original.info, infos);
+    }
+    let names = old.stream_names().await?;
+    for name in account.excluded.iter().filter(|name| names.contains(name)) {
+        findings.notes.insert(format!(
+            "Stream {name} is excluded, and stays open on the old side"
+        ));
+    }
+    if session.args.is_on("plan") {
+        session
+            .out
+            .table(&list(old, &originals, &moving, &mut findings))?;
+    }
+    Ok(findings)
 }
 
 fn kind(config: &StreamConfig) -> &'static str {
@@ -82,14 +136,8 @@ fn kind(config: &StreamConfig) -> &'static str {
     }
 }
 
-async fn list(old: &Side, originals: &Originals, findings: &mut Findings) -> anyhow::Result<Table> {
-    let steps = originals.keys().map(async |name| {
-        Ok((
-            name,
-            retry(async || consumers::list(old, name).await).await?.len() as u64,
-        ))
-    });
-    let moving: BTreeMap<_, _> = concurrently(REQUESTS_MAX, steps).await?.into_iter().collect();
+fn list(old: &Side, originals: &Originals, moving: &Moving<'_>, findings: &mut Findings) -> Table {
+    let counts: Vec<u64> = moving.values().map(|infos| infos.len() as u64).collect();
     let title = format!(
         "Moves from {}, version {}",
         old.label,
@@ -108,7 +156,7 @@ async fn list(old: &Side, originals: &Originals, findings: &mut Findings) -> any
         ],
     );
     let (mut messages, mut bytes, mut staying) = (0, 0, 0);
-    for (original, consumers) in originals.values().zip(moving.values()) {
+    for (original, consumers) in originals.values().zip(&counts) {
         let (config, state) = (original.config(), &original.info.state);
         let storage = if config.storage == Storage::File {
             "file"
@@ -136,7 +184,7 @@ async fn list(old: &Side, originals: &Originals, findings: &mut Findings) -> any
     table.footer(names.into_iter().chain([
         messages.into(),
         Cell::bytes(bytes),
-        moving.values().sum::<u64>().into(),
+        counts.iter().sum::<u64>().into(),
     ]));
     if staying > 0 {
         let count = plural(staying, "ephemeral consumer");
@@ -144,32 +192,41 @@ async fn list(old: &Side, originals: &Originals, findings: &mut Findings) -> any
             "{count} cannot move; clients create ordered consumers and watchers again"
         ));
     }
-    Ok(table)
+    table
 }
 
 impl Findings {
+    /// Returns the account on the new side, if a copy can go there at all.
     async fn check_new_side(
         &mut self,
         account: &Account,
         old_account: &AccountInfo,
         originals: &Originals,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<AccountInfo>> {
         let (old, new) = (&account.sides.old, &account.sides.new);
-        let Some(info) = account_info(new).await? else {
+        let Some(info) = new.account_info().await? else {
             self.needs.insert(
                 "JetStream: `jetstream { store_dir: … }`, and `jetstream: enabled` in the account".into(),
             );
-            return Ok(());
+            return Ok(None);
         };
-        // nats-server does not answer this call.
-        let probe = new
-            .request(&format!("{FILL}.natterjack-migrate-probe"), b"{}")
-            .await;
-        if found(probe, &errors::STREAM_NOT_FOUND).is_err() {
+        if new.is_nats_server {
+            if old.version().min(new.version()) < (2, 15) {
+                self.needs.insert(
+                    "Natterjack; or nats-server 2.15, if the old side has that version's backups".into(),
+                );
+                return Ok(None);
+            }
+        } else if found(
+            new.request(&format!("{FILL}.{PROBE}"), b"{}").await,
+            &errors::STREAM_NOT_FOUND,
+        )
+        .is_err()
+        {
             self.needs.insert(format!(
                 "a Natterjack server that answers {FILL}, and a user who may publish to `$JS.API.>`"
             ));
-            return Ok(());
+            return Ok(None);
         }
         let (needed, allowed) = (old.client.max_payload(), new.client.max_payload());
         if needed > allowed {
@@ -185,7 +242,125 @@ impl Findings {
             ));
         }
         self.check_account_limits(&info, originals);
-        self.check_names(new, originals).await
+        self.check_names(new, originals).await?;
+        Ok(Some(info))
+    }
+
+    /// Finds the streams and consumers that the new side would refuse.
+    async fn check_rules(
+        &mut self,
+        new: &Side,
+        account: &AccountInfo,
+        originals: &Originals,
+        moving: &Moving<'_>,
+    ) -> anyhow::Result<()> {
+        let steps = originals.values().map(async |original| {
+            let refusal = rules::refusal_of_stream(new, original.config()).await?;
+            Ok(refusal.map(|why| {
+                format!(
+                    "change or --exclude stream {}, which it refuses: {why}",
+                    original.name()
+                )
+            }))
+        });
+        self.needs
+            .extend(concurrently(REQUESTS_MAX, steps).await?.into_iter().flatten());
+        for (original, infos) in originals.values().zip(moving.values()) {
+            let (stream, config) = (original.name(), original.config());
+            let tier = account.tiers.get(&format!("R{}", config.num_replicas));
+            let limits = tier.map_or(&account.limits, |tier| &tier.limits);
+            self.needs.extend(infos.iter().filter_map(|info| {
+                let why = rules::refusal_of_consumer(&info.config, config, limits)?;
+                Some(format!(
+                    "change consumer {} of {stream}, which it refuses: {why}",
+                    info.name
+                ))
+            }));
+        }
+        let mut others = new.stream_names().await?;
+        others.retain(|name| !originals.contains_key(name));
+        let steps = others
+            .iter()
+            .map(|name| retry(async move || stream_info(new, name, "").await));
+        for (other, _) in concurrently(REQUESTS_MAX, steps).await?.into_iter().flatten() {
+            let overlaps = |original: &&Original| {
+                let mut pairs = original
+                    .config()
+                    .subjects
+                    .iter()
+                    .flat_map(|own| other.config.subjects.iter().map(move |taken| (own, taken)));
+                !is_incoming(&other.config)
+                    && pairs.any(|(own, taken)| collides(own.as_bytes(), taken.as_bytes()))
+            };
+            self.needs
+                .extend(originals.values().filter(overlaps).map(|original| {
+                    format!(
+                        "delete or change its stream {}, which has subjects of {}",
+                        other.config.name,
+                        original.name()
+                    )
+                }));
+        }
+        Ok(())
+    }
+
+    /// Tells how long a move to nats-server pauses the publishers, and what does not work there.
+    async fn check_way_back(
+        &mut self,
+        session: &Session,
+        old: &Side,
+        originals: &Originals,
+        moving: &Moving<'_>,
+    ) -> anyhow::Result<()> {
+        let pause = retry(async || estimate(old, originals).await).await?;
+        let seconds = pause.as_secs() + 1;
+        self.notes.insert(format!(
+            "nats-server takes no copy in advance, so the cutover backs up and restores all streams: publishers pause for about {seconds} s"
+        ));
+        if pause > super::max_pause(session)? {
+            self.needs.insert(format!(
+                "--max-pause {}s, since publishers pause for about {seconds} s",
+                seconds * 2
+            ));
+        }
+        for (original, infos) in originals.values().zip(moving.values()) {
+            let consumers = infos.iter().flat_map(|info| info.config.metadata.keys());
+            let keys = original.config().metadata.keys().chain(consumers);
+            let keys: BTreeSet<&str> = keys
+                .map(String::as_str)
+                .filter(|key| key.starts_with("natterjack."))
+                .collect();
+            if !keys.is_empty() {
+                let (name, keys) = (original.name(), first_few(keys.into_iter()));
+                self.notes.insert(format!(
+                    "nats-server ignores these settings of {name} or its consumers: {keys}"
+                ));
+            }
+            if !original.config().sources.is_empty() && removes_messages(original.config()) {
+                self.notes.insert(format!(
+                    "Stream {} continues after the last copies that it still has, so let its workers finish. Its sources get an opt_start_seq",
+                    original.name()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the consumers that would get finished messages again.
+    fn check_acks(&mut self, old: &Side, stream: &StreamInfo, infos: &[ConsumerInfo]) {
+        if !infos.is_empty() && !pause::is_possible(old) {
+            let note = "Before 2.11, consumers cannot be paused: what workers get on the old side after the cutover comes again";
+            self.notes.insert(note.into());
+        }
+        for info in infos
+            .iter()
+            .filter(|info| !acks::are_in_snapshot(old, stream, info))
+        {
+            if let count @ 1.. = acks::above_floor(info, stream) {
+                self.repeats
+                    .push(acks::describe_repeats(&stream.config.name, &info.name, count));
+            }
+        }
     }
 
     /// Finds streams of the new side that are neither copies in progress nor opened by a cutover, or were deleted since.
@@ -338,13 +513,4 @@ impl Findings {
                 .insert(format!("Stream {name} copies from {}, {note}", origin.name));
         }
     }
-}
-
-/// The usage and limits of the account; `None` if it has no JetStream.
-async fn account_info(side: &Side) -> anyhow::Result<Option<AccountInfo>> {
-    retry(async || match side.call("INFO", &[]).await {
-        Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => Ok(None),
-        result => found(result, &errors::NOT_ENABLED_FOR_ACCOUNT),
-    })
-    .await
 }

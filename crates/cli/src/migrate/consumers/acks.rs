@@ -1,0 +1,118 @@
+//! The acks above a consumer's floor. Its info does not have them, but a snapshot of its stream may.
+
+use std::time::Duration;
+
+use natterjack_formats::filestore::ConsumerState;
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
+use natterjack_jsapi::extensions::incoming::{ConsumerPosition, PendingMessage};
+use natterjack_jsapi::stream::{Retention, Storage, StreamInfo};
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::migrate::side::Side;
+use crate::stream::snapshot::{Download, SavedConsumers};
+use crate::view::human::{self, plural};
+use crate::view::output::log;
+
+/// Before 2.15 the consumers follow all messages, so only a stream up to this size is read while publishers wait.
+const TAR_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A delivery that is this far in the future stands for the delay of a NAK, nanoseconds.
+const DELAY_MIN_NS: i64 = 1_000_000_000;
+
+/// The most finished messages that the consumer `info` gets again if it continues after its ack floor.
+pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
+    let pending = info.num_ack_pending.unsigned_abs();
+    // A work queue has removed them.
+    if pending == 0
+        || info.config.ack_policy != AckPolicy::Explicit
+        || stream.config.retention == Retention::WorkQueue
+    {
+        return 0;
+    }
+    let (delivered, floor) = (&info.delivered, &info.ack_floor);
+    let deliveries = delivered.consumer_seq.saturating_sub(floor.consumer_seq);
+    let sequences = delivered.stream_seq.saturating_sub(floor.stream_seq);
+    deliveries.min(sequences).saturating_sub(pending)
+}
+
+/// Describes what the consumer `name` of `stream` gets again.
+pub(in crate::migrate) fn describe_repeats(stream: &str, name: &str, count: u64) -> String {
+    let count = plural(human::count(count.into()), "acknowledged message");
+    format!(
+        "Consumer {name} of {stream} gets up to {count} again, since the old side does not tell which they are"
+    )
+}
+
+/// Whether a snapshot of `stream` tells in time which messages the consumer `info` has pending.
+pub(in crate::migrate) fn are_in_snapshot(old: &Side, stream: &StreamInfo, info: &ConsumerInfo) -> bool {
+    if old.version() >= (2, 15) {
+        // A cluster of nats-server puts only the ack floor into a snapshot.
+        let is_clustered = stream
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.name.is_empty());
+        return !is_clustered || !old.client.server_info().natterjack.is_empty();
+    }
+    stream.config.storage == Storage::File && !info.config.mem_storage && stream.state.bytes <= TAR_BYTES_MAX
+}
+
+/// Reads the states of the consumers of `stream`, if one of `infos` has acks above its floor that they tell.
+pub(in crate::migrate) async fn states(
+    old: &Side,
+    stream: &StreamInfo,
+    infos: &[ConsumerInfo],
+) -> SavedConsumers {
+    let is_wanted = |info| above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info);
+    if !infos.iter().any(is_wanted) {
+        return SavedConsumers::new();
+    }
+    let name = &stream.config.name;
+    let read = async {
+        let download = Download::start(&old.session, name, json!({})).await?;
+        download.read(|contents| Ok(contents.consumers)).await
+    };
+    let states = timeout(SNAPSHOT_TIMEOUT, read)
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
+    // Continuing after the floor loses nothing, and the cutover reports the repeats.
+    states.unwrap_or_else(|error| {
+        log(format_args!(
+            "The snapshot of {name} with its consumers' acks has failed: {error:#}"
+        ));
+        SavedConsumers::new()
+    })
+}
+
+/// The position of the consumer `info` by its `state`, unless that is older, as it is on a replica that lags.
+pub(in crate::migrate) fn position(
+    info: &ConsumerInfo,
+    state: &ConsumerState,
+    now: GoTime,
+) -> Option<ConsumerPosition> {
+    if state.delivered.consumer < info.delivered.consumer_seq {
+        return None;
+    }
+    let pending = state
+        .pending
+        .range(..=state.delivered.stream)
+        .map(|(seq, delivery)| {
+            let mut message = PendingMessage::default();
+            message.seq = *seq;
+            message.deliveries = state
+                .redelivered
+                .get(seq)
+                .map_or(1, |again| again.saturating_add(1));
+            // The others are due at once, since their workers lose their connection.
+            let is_delayed = delivery.ts_ns > now.0.saturating_add(DELAY_MIN_NS);
+            message.time = GoTime(if is_delayed { delivery.ts_ns } else { 1 });
+            message
+        });
+    let mut position = ConsumerPosition::default();
+    position.consumer.clone_from(&info.name);
+    (position.pending, position.delivered) = (pending.collect(), state.delivered.stream);
+    let first = position.pending.first();
+    position.after = first.map_or(position.delivered, |first| first.seq.saturating_sub(1));
+    Some(position)
+}

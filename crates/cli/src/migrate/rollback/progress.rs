@@ -1,0 +1,113 @@
+//! What applications have done on the new side since the cutover, which the old side does not know.
+
+use std::collections::BTreeMap;
+
+use natterjack_jsapi::consumer::{ConsumerInfo, DeliverPolicy};
+use natterjack_jsapi::extensions::incoming::is_incoming;
+use natterjack_jsapi::stream::StreamState;
+
+use crate::migrate::consumers;
+use crate::migrate::generated::{published, writes_itself};
+use crate::migrate::original::{Original, stream_info};
+use crate::migrate::side::Side;
+use crate::view::human::{self, plural};
+
+/// Number of messages up to which those of clients are told from the server's own.
+const READ_MAX: usize = 10_000;
+
+/// The use of one stream on the new side.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Whether a cutover has opened it.
+    pub(super) is_open: bool,
+    /// Describes what a rollback would leave behind.
+    pub(super) losses: Vec<String>,
+    /// The consumers that can follow their copies, each with the sequence at which it then continues.
+    pub(super) resets: Vec<(String, u64)>,
+}
+
+pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> anyhow::Result<Progress> {
+    let name = original.name();
+    let copy = stream_info(new, name, "").await?;
+    let Some((copy, _)) = copy.filter(|(copy, _)| !is_incoming(&copy.config)) else {
+        return Ok(Progress::default());
+    };
+    let mut progress = Progress {
+        is_open: true,
+        ..Progress::default()
+    };
+    if let count @ 1.. = new_messages(old, new, original, &copy.state).await? {
+        let count = plural(human::count(count.into()), "message");
+        progress.losses.push(format!(
+            "stream {name} has {count} on the new side that the old one lacks"
+        ));
+    }
+    if original.info.state.consumer_count == 0 {
+        return Ok(progress);
+    }
+    let copies = consumers::list(new, name).await?;
+    let copies: BTreeMap<&str, &ConsumerInfo> = copies.iter().map(|info| (&*info.name, info)).collect();
+    for info in consumers::list(old, name).await? {
+        let Some(copy) = copies.get(&*info.name) else {
+            continue;
+        };
+        let count @ 1.. = finished(&info, copy) else {
+            continue;
+        };
+        // Each side has written messages of its own after that.
+        let shared = original.closed_at.filter(|_| writes_itself(original.config()));
+        let next = copy.delivered.stream_seq.saturating_add(1);
+        if can_follow(old, copy) && next - 1 <= shared.unwrap_or(original.info.state.last_seq) {
+            progress.resets.push((info.name, next));
+        } else {
+            let (consumer, count) = (&info.name, plural(human::count(count.into()), "message"));
+            progress.losses.push(format!(
+                "consumer {consumer} of {name} has finished {count} that the old side would deliver again"
+            ));
+        }
+    }
+    Ok(progress)
+}
+
+/// The number of publishes that only the new side has taken.
+async fn new_messages(
+    old: &Side,
+    new: &Side,
+    original: &Original,
+    copy: &StreamState,
+) -> anyhow::Result<u64> {
+    let (name, last_seq) = (original.name(), original.info.state.last_seq);
+    if !original.is_closed {
+        return Ok(0);
+    }
+    let Some(closed_at) = original.closed_at.filter(|_| writes_itself(original.config())) else {
+        return Ok(copy.last_seq.saturating_sub(last_seq));
+    };
+    let known = published(old, name, closed_at, last_seq, READ_MAX).await?;
+    let found = published(new, name, closed_at, copy.last_seq, READ_MAX + known.len()).await?;
+    Ok(found
+        .iter()
+        .filter(|message| known.binary_search(message).is_err())
+        .count() as u64)
+}
+
+/// The fewest messages that `copy` has finished, and `original` has not.
+fn finished(original: &ConsumerInfo, copy: &ConsumerInfo) -> u64 {
+    let open = |info: &ConsumerInfo| {
+        info.num_pending
+            .saturating_add(info.num_ack_pending.unsigned_abs())
+    };
+    let has_delivered = copy.delivered.consumer_seq > 0;
+    if has_delivered {
+        open(original).saturating_sub(open(copy))
+    } else {
+        0
+    }
+}
+
+/// Whether a reset on the old side gives the exact state of `copy`.
+fn can_follow(old: &Side, copy: &ConsumerInfo) -> bool {
+    use DeliverPolicy::{All, ByStartSequence, ByStartTime};
+    let is_allowed = matches!(copy.config.deliver_policy, All | ByStartSequence | ByStartTime);
+    old.version() >= (2, 14) && is_allowed && copy.num_ack_pending == 0
+}

@@ -1,0 +1,83 @@
+//! The way back, with nats-server as the target.
+
+use natterjack_tests::{Options, Outcome, Server, cluster, cluster_of, nats_server, run_within};
+use serde_json::{Value, json};
+
+use super::content::{fill_all_kinds, has};
+use super::{LIMIT, ask, assert_same, create, create_consumer, info, migrate, publish_all, work};
+
+fn of_nats_server() -> Outcome<Options> {
+    Ok(Options {
+        executable: Some(nats_server()?),
+        ..Options::default()
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn every_kind_of_stream_moves_to_nats_server() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = (Server::start().await?, Server::launch(of_nats_server()?).await?);
+        fill_all_kinds(&old).await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        let config = info(&before, "S").await?["config"].take();
+        assert!(
+            migrate(old.url(), new.url(), &["--plan"])
+                .await?
+                .contains("publishers pause for about")
+        );
+        assert!(migrate(old.url(), new.url(), &[]).await.is_err());
+        // What an interrupted cutover leaves.
+        create(
+            &after,
+            json!({"name": "S", "subjects": ["x"], "metadata": {"natterjack.incoming": "x"}}),
+        )
+        .await?;
+        for _ in 0..2 {
+            let said = migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+            assert!(said.contains("Moved 8 streams"), "{said}");
+        }
+        assert_same(&before, &after).await?;
+        assert_eq!(info(&after, "S").await?["config"], config);
+        assert!(before.request("s.a", "late".into()).await.is_err());
+        let moved = ask(&after, "CONSUMER.INFO.S.all", &Value::Null).await?;
+        assert_eq!(
+            (&moved["num_ack_pending"], &moved["num_pending"]),
+            (&json!(1), &json!(6))
+        );
+        assert_eq!(work(&new, ("NEWS", "r"), 1, |_| true).await?, [4]);
+        publish_all(&after, ["s.a".into(), "late".into()]).await?;
+        has(&after, "LATE", 1, 1_000_000).await?;
+        has(&after, "DRAINED", 1, 11).await?;
+        has(&after, "MIRROR", 13, 13).await
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = (
+            cluster(3, "").await?,
+            cluster_of(vec![of_nats_server()?; 3], "", "").await?,
+        );
+        let (before, after) = (old[0].client().await?, new[0].client().await?);
+        create(&before, json!({"name": "S", "num_replicas": 3})).await?;
+        create_consumer(&before, "S", "w", json!({})).await?;
+        publish_all(&before, vec!["S".into(); 100]).await?;
+        work(&old[0], ("S", "w"), 10, |_| true).await?;
+        // Its leader places streams only on members whose statistics it has.
+        create(&after, json!({"name": "READY", "num_replicas": 3})).await?;
+        migrate(
+            old[0].url(),
+            new[0].url(),
+            &["--cutover", "-f", "--max-pause", "120s"],
+        )
+        .await?;
+        publish_all(&after, ["S".into()]).await?;
+        has(&after, "S", 101, 101).await?;
+        assert_eq!(info(&after, "S").await?["config"]["num_replicas"], 3);
+        assert_eq!(work(&new[0], ("S", "w"), 1, |_| true).await?, [11]);
+        Ok(())
+    })
+}

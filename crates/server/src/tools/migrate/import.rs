@@ -223,9 +223,6 @@ impl Import {
             .iter()
             .map(|plan| (plan.chosen.best.account.clone(), plan.meta.config.name.clone()));
         unfinished::mark(&store, &names.collect::<Vec<_>>())?;
-        if self.mode != Mode::Skip && !self.roots.iter().all(|root| nats_store::is_clustered(root)) {
-            report.line(MEMORY_STREAMS);
-        }
         if !self.is_abandoned(report) {
             import_all(plans, &sources.cluster, self.keeps_replicas, report).await;
         }
@@ -263,6 +260,9 @@ impl Import {
             Mode::Skip => SKIPPED.to_owned(),
             _ => format!("They are in {}", store.display()),
         });
+        if self.mode != Mode::Skip && !self.roots.iter().all(|root| nats_store::is_clustered(root)) {
+            report.line(MEMORY_STREAMS);
+        }
         Ok(())
     }
 }

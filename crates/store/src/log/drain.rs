@@ -17,7 +17,7 @@ use super::checkpoint::{Erase, sync_segment};
 use super::upkeep::merge::MergeJob;
 use super::upkeep::reclaim::Reclaim;
 use super::upkeep::rewrite::RewriteJob;
-use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
+use super::{DRAIN_BYTES, DRAIN_SLOTS, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
 use crate::disk::is_full;
 use crate::identity::tag::Tag;
 use crate::ids::{LogIndex, Seq};
@@ -458,13 +458,15 @@ impl StreamLog {
         } else {
             DRAIN_BYTES
         };
-        if self.undrained.bytes() < threshold
-            || self.storage == Storage::Memory && self.undrained.bytes() < DRAIN_BYTES
-        {
+        // A skipped sequence has no bytes, but its slot in the tail takes eight times the memory of one in a segment.
+        let is_sparse = self.tail.len().saturating_sub(self.tail_assigned) >= DRAIN_SLOTS;
+        let is_small = self.undrained.bytes() < threshold
+            || self.storage == Storage::Memory && self.undrained.bytes() < DRAIN_BYTES;
+        if is_small && !is_sparse {
             return;
         }
         self.collect_drained(self.last_append_ns);
-        if self.jobs.draining.is_empty() && self.undrained.bytes() >= threshold {
+        if self.jobs.draining.is_empty() && (self.undrained.bytes() >= threshold || is_sparse) {
             self.assign_durable();
         }
         // Replay may block on the worker, so that the journal's content is never in memory all at once.

@@ -91,6 +91,8 @@ const SEGMENT_BYTES_MIN: u64 = 4 * 1024;
 const DRAIN_BYTES: u64 = 1024 * 1024;
 /// The drain threshold while the store exceeds its memory budget, bytes.
 const DRAIN_SMALL_BYTES: u64 = 64 * 1024;
+/// Number of sequences at which the tail is drained, however few have a message.
+const DRAIN_SLOTS: usize = 128 * 1024;
 /// Size of the tail above which the stream is overloaded, bytes.
 const TAIL_BYTES_MAX: u64 = 8 * DRAIN_BYTES;
 /// The overload threshold for large messages, whose segments take less time to seal.

@@ -176,6 +176,16 @@ impl StreamLog {
 }
 
 impl Snapshot {
+    /// Reads offloaded messages from `source` instead of the stream's.
+    pub fn set_cold_source(&mut self, source: Arc<dyn ColdSource>) {
+        self.cold = Some(source);
+    }
+
+    /// Leaves out the messages `seqs`, like erased ones.
+    pub fn hide(&self, seqs: impl IntoIterator<Item = Seq>) {
+        self.erased.write().seqs.extend(seqs);
+    }
+
     /// Index of the last entry included, as given by the owner.
     #[must_use]
     pub const fn applied(&self) -> LogIndex {

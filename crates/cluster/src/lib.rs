@@ -21,7 +21,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 pub use node::{Disposal, LocalReplica, Node, Notice, Service, Settings, Task};
-pub use peer::{LEVEL_MIN, LEVEL_READS, LEVEL_UNITS, Peer};
+pub use peer::{LEVEL_MIN, LEVEL_READS, LEVEL_RESTORES, LEVEL_UNITS, Peer};
 
 /// The background tasks of a server, with names for the log. They end when `node` is dropped.
 pub fn tasks<N: Node>(node: &Arc<N>, events: meta::Events) -> [(&'static str, BoxFuture<'static, ()>); 7] {

@@ -11,6 +11,8 @@ pub const LEVEL_MIN: u32 = 9;
 pub const LEVEL_UNITS: u32 = 10;
 /// The protocol level from which a leader confirms the reads of its followers.
 pub const LEVEL_READS: u32 = 11;
+/// The protocol level from which replicas take message ids, schedules and positions in sources from a restore.
+pub const LEVEL_RESTORES: u32 = 12;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]

@@ -71,7 +71,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of calls that one raft group handles concurrently.
 const GROUP_CALLS_MAX: usize = 16;
 /// The protocol level that this version supports.
-const PROTOCOL_LEVEL: u32 = natterjack_cluster::LEVEL_READS;
+const PROTOCOL_LEVEL: u32 = natterjack_cluster::LEVEL_RESTORES;
 
 /// Marks an account as having lost a hub on this server, until it is dropped.
 #[derive(Debug)]

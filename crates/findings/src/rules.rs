@@ -109,6 +109,12 @@ rules! {
     TIER_UNSAVED "tier_unsaved", "unsaved streams", Warning, Stream,
         ["is overdue for saving", "are overdue for saving"],
         "Check that the bucket works, and that the network to it keeps up with the publishers. A restore would lack the unsaved changes.";
+    TIER_SKIPPED "tier_skipped", "streams that a policy does not save", Warning, Stream,
+        ["is not saved by its policy", "are not saved by their policy"],
+        "A restore from the tier would lack it. Correct the policy, or back the stream up another way and set its tier to none.";
+    TIER_INHERITED "tier_inherited", "unconfirmed takeovers", Warning, Stream,
+        ["keeps the objects of another cluster", "keep the objects of another cluster"],
+        "Once the cluster that it was restored from is gone for good, run tier restore with --take-over.";
     OFFLINE_REPLICAS "offline_replicas", "offline replicas", Warning, Stream,
         ["has an offline replica", "have an offline replica"],
         "Bring the servers back online.";

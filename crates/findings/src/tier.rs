@@ -28,6 +28,15 @@ fn unsaved(status: &TierStatus) -> Option<String> {
     })
 }
 
+fn inherited(status: &TierStatus) -> Option<String> {
+    (status.inherited && status.state != FENCED && status.activity.is_empty()).then(|| {
+        format!(
+            "deleted and erased messages from before its restore stay in the tier {}",
+            status.tier
+        )
+    })
+}
+
 /// The problems of a stream's tier, as its leader reports it.
 pub fn examine(status: &TierStatus) -> Vec<Problem> {
     collect([
@@ -37,5 +46,6 @@ pub fn examine(status: &TierStatus) -> Vec<Problem> {
             (status.state == FENCED).then(|| status.error.clone()),
         ),
         (rules::TIER_UNSAVED, unsaved(status)),
+        (rules::TIER_INHERITED, inherited(status)),
     ])
 }

@@ -18,6 +18,8 @@ pub mod s2;
 const MAGIC: &[u8; 8] = b"NATSARC1";
 /// Name of the entry with the stream's state.
 pub const STATE: &str = "state.json";
+/// Field of that entry with the rest of the stream's state, which nats-server ignores.
+pub const SAVED_STATE: &str = "natterjack_state";
 /// Name prefix of consumer entries.
 pub const CONSUMERS: &str = "consumers/";
 /// Maximum length of an entry's name and of its header block, bytes. The store has the same limits.

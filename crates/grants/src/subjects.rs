@@ -138,6 +138,7 @@ impl<'a> Call<'a> {
             | ApiCall::StreamRedrive { .. }
             | ApiCall::ConsumerUnblock { .. }
             | ApiCall::TierList
+            | ApiCall::TierSave
             | ApiCall::TierRestore => Need::Never,
         }
     }

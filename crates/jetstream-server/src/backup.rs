@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod cluster_restore;
+pub(crate) mod cold;
 mod legacy_backup;
 pub(crate) mod restore;
 mod staging;

@@ -120,6 +120,19 @@ impl Host {
         blocking.map(|peer| peer.name)
     }
 
+    /// Whether a restore of `stream` must leave out what a member of the cluster cannot apply. Logs that.
+    pub(crate) fn restores_partly(&self, stream: &crate::stream::Stream) -> bool {
+        let earlier = self.server_before(natterjack_cluster::LEVEL_RESTORES);
+        let log = |server: &String| {
+            tracing::warn!(
+                "Stream '{} > {}' is restored with only the message ids and schedules that its messages show, since server {server:?} runs an earlier version",
+                stream.account,
+                stream.name
+            );
+        };
+        earlier.inspect(log).is_some()
+    }
+
     /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
     pub fn start_peers(&self) -> Result<(), StartError> {
         let started = natterjack_peers::start(&self.broker);
@@ -222,6 +235,7 @@ impl Host {
             return;
         };
         self.log_step("Initiating JetStream Shutdown...");
+        crate::tier::save::before_shutdown(&jetstream).await;
         if let Some(node) = jetstream.cluster_node() {
             node.leadership().prepare_shutdown().await;
         }

@@ -2,11 +2,14 @@
 //! against a bucket of `natterjack-bucket`.
 
 pub(crate) mod admission;
+pub(crate) mod coverage;
 pub(crate) mod deletion;
 pub(crate) mod host;
 pub(crate) mod listing;
 pub(crate) mod peers;
+pub(crate) mod progress;
 pub(crate) mod restore;
+pub(crate) mod save;
 pub(crate) mod watchers;
 
 use std::collections::BTreeMap;

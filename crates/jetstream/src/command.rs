@@ -77,6 +77,8 @@ pub enum Command {
     },
     /// Change the manifest, which records what the stream has in its tier.
     Tier(Box<natterjack_tier::Entry>),
+    /// Take over what a backup has besides its messages and consumers.
+    Restored(Box<natterjack_tier::StreamState>),
 }
 
 /// Adds `seq` to ascending ranges.
@@ -191,6 +193,10 @@ impl Command {
                 out.push(12);
                 out.extend(entry.encode_to_vec());
             }
+            Self::Restored(state) => {
+                out.push(14);
+                out.extend(state.encode_to_vec());
+            }
         }
         Bytes::from(out)
     }
@@ -251,6 +257,7 @@ impl Command {
             12 => Self::Tier(Box::new(
                 natterjack_tier::Entry::decode(*bytes).unwrap_or_default(),
             )),
+            14 => Self::Restored(Box::new(natterjack_tier::StreamState::decode(*bytes).ok()?)),
             _ => return None,
         })
     }
@@ -324,7 +331,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(op in 0u8..14, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_does_not_panic(op in 0u8..15, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let mut text = vec![VERSION, op];
             text.extend(bytes);
             let _decoded = Command::decode(&text);

@@ -98,6 +98,11 @@ pub(crate) struct History {
     pub(crate) origin: String,
     /// The last sequence of the backup that the stream was restored from, or 0.
     pub(crate) restored_seq: u64,
+    /// The time stamp of that sequence; 0 if the backup has not told it.
+    pub(crate) restored_ts_ns: i64,
+    /// The end of the gap that precedes the next message, after a restore from a tier; otherwise 0. Until that message the
+    /// stream is exactly as it was saved.
+    pub(crate) reserved_seq: u64,
 }
 
 impl History {
@@ -106,6 +111,9 @@ impl History {
             Note::Loss => self.is_gap_due = true,
             Note::Gap(gap) => {
                 self.is_gap_due = false;
+                if gap.last_seq >= self.reserved_seq {
+                    self.reserved_seq = 0;
+                }
                 self.gaps.push(gap);
                 self.gaps.drain(..self.gaps.len().saturating_sub(GAPS_MAX));
             }
@@ -149,6 +157,14 @@ impl History {
                 gap.time.0.cast_unsigned()
             );
         }
+        if (self.restored_ts_ns, self.reserved_seq) != (0, 0) {
+            let _infallible = write!(
+                text,
+                " {} {}",
+                self.restored_ts_ns.cast_unsigned(),
+                self.reserved_seq
+            );
+        }
         format!("{text}\n{}", self.origin)
     }
 
@@ -164,8 +180,12 @@ impl History {
             last_seq,
             time: GoTime(time.cast_signed()),
         };
+        let (gaps, rest) = gaps.as_chunks();
+        let [restored_ts_ns, reserved_seq] = rest.first_chunk().copied().unwrap_or_default();
         Some(Self {
-            gaps: gaps.as_chunks().0.iter().map(gap).collect(),
+            gaps: gaps.iter().take(GAPS_MAX).map(gap).collect(),
+            restored_ts_ns: restored_ts_ns.cast_signed(),
+            reserved_seq: reserved_seq.min(Seq::LIMIT.0),
             is_gap_due: *is_gap_due != 0,
             origin: origin.to_owned(),
             restored_seq: *restored_seq,
@@ -220,7 +240,11 @@ mod tests {
             last_seq: 99,
             time: GoTime(NOW_NS),
         };
-        let mut history = History::default();
+        let mut history = History {
+            restored_ts_ns: NOW_NS,
+            reserved_seq: 100,
+            ..History::default()
+        };
         let gaps = (0..20).map(|n| Note::Gap(gap(n)));
         for note in gaps.chain([Note::Loss, Note::Origin("a b".into()), Note::Restored(5)]) {
             let conditional = Command::with_expected_last_seq(Seq(3), &note.encode());

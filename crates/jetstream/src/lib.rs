@@ -36,6 +36,7 @@ pub use environment::Environment;
 pub use group::{
     Admitted, Conflict, ConsumerView, FillWait, Form, GroupAction, GroupEvent, GroupKey, GroupServers,
     GroupedConsumer, Outcome, Proposal, StreamGroup, Ticket, TierSignal, check_form, pack_messages,
+    read_saved_state,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
 // The methods for backups and imports take and return their types.

@@ -181,6 +181,20 @@ groups:
         annotations:
           summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' has changes that are overdue for saving."
           runbook: findings.md#tier_unsaved
+      - alert: NatterjackTierSkipped
+        expr: max by (job, account, stream) (natterjack_finding{finding="tier_skipped"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' is not saved, although a policy gives it a tier."
+          runbook: findings.md#tier_skipped
+      - alert: NatterjackTierInherited
+        expr: max by (job, account, stream) (natterjack_finding{finding="tier_inherited"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Stream '{{ $labels.account }} > {{ $labels.stream }}' keeps the objects of the cluster that it was restored from."
+          runbook: findings.md#tier_inherited
       - alert: NatterjackStreamUnderReplicated
         expr: max by (job, account, stream) (natterjack_finding{finding="offline_replicas"})
         for: 5m

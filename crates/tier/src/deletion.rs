@@ -29,11 +29,13 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Returns `None` if deleting the stream must leave the bucket as it is: the objects belong to another cluster, or are
-    /// the only complete copy of a stream that is being restored.
+    /// Returns `None` if deleting the stream must leave the bucket as it is: the objects belong to another cluster, may still
+    /// be read by one, or are the only complete copy of a stream that is being restored.
     #[must_use]
     pub fn of(manifest: &Manifest) -> Option<Self> {
-        let is_owner = manifest.fenced.is_empty() && manifest.phase() != Phase::Restoring;
+        let is_owner = manifest.fenced.is_empty()
+            && manifest.inherited_writer == 0
+            && manifest.phase() != Phase::Restoring;
         (is_owner && !manifest.writers.is_empty()).then(|| Self {
             tier: manifest.tier.clone(),
             folder: manifest.folder.clone(),

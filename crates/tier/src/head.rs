@@ -56,7 +56,7 @@ pub struct Content {
     pub(crate) live: Vec<u64>,
 }
 
-/// A stream without its messages.
+/// A stream without its messages, as heads, backups and the log entry that ends a restore have it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct StreamState {
     /// The configuration, as JSON.
@@ -72,6 +72,95 @@ pub struct StreamState {
     pub consumers: Vec<SavedConsumer>,
     #[prost(message, repeated, tag = "6")]
     pub sources: Vec<SourcePosition>,
+    /// The ids in the duplicate window that a restore cannot read from the messages, oldest first.
+    #[prost(message, repeated, tag = "7")]
+    pub ids: Vec<MessageId>,
+    /// `None` from an earlier version: every stored schedule then counts as active.
+    #[prost(message, optional, tag = "8")]
+    pub schedules: Option<ActiveSchedules>,
+    /// The last message whose TTL header is from before the stream allowed TTLs.
+    #[prost(uint64, tag = "9")]
+    pub late_ttl_seq: u64,
+    #[prost(bool, tag = "10")]
+    pub starts_at_one: bool,
+    /// The stream's gaps and the identity of a mirror's origin, as in a checkpoint.
+    #[prost(string, tag = "11")]
+    pub history: String,
+    /// Stored messages that the saved consumers have finished, and whose removal was not committed yet: the first and last
+    /// sequence of ascending ranges.
+    #[prost(uint64, repeated, tag = "12")]
+    pub released: Vec<u64>,
+    /// Number of live messages that were damaged, and may be in no piece.
+    #[prost(uint64, tag = "13")]
+    pub damaged: u64,
+    /// Whether the stream had messages that were only in its tier.
+    #[prost(bool, tag = "14")]
+    pub has_offloaded: bool,
+    /// When a restore from a tier ended, in its log entry; otherwise 0.
+    #[prost(int64, tag = "15")]
+    pub restored_ns: i64,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct MessageId {
+    #[prost(bytes = "vec", tag = "1")]
+    pub id: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub seq: u64,
+    #[prost(int64, tag = "3")]
+    pub ts_ns: i64,
+}
+
+/// The sequences of the schedules that have not ended, and when each is due.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ActiveSchedules {
+    #[prost(uint64, repeated, tag = "1")]
+    pub seqs: Vec<u64>,
+    #[prost(int64, repeated, tag = "2")]
+    pub due_ns: Vec<i64>,
+}
+
+impl StreamState {
+    /// The part that the last log entry of a restore applies; earlier entries have the rest. With `has_earlier_peers`, it
+    /// lacks what those servers would skip although replicas compare it.
+    #[must_use]
+    pub fn into_entry(self, has_earlier_peers: bool) -> Self {
+        let Self {
+            config: _,
+            created_ns: _,
+            last_seq,
+            last_ts_ns,
+            consumers: _,
+            sources,
+            ids,
+            schedules,
+            late_ttl_seq,
+            starts_at_one,
+            history,
+            released: _,
+            damaged: _,
+            has_offloaded: _,
+            restored_ns,
+        } = self;
+        let common = Self {
+            last_seq,
+            last_ts_ns,
+            sources,
+            history,
+            restored_ns,
+            ..Self::default()
+        };
+        if has_earlier_peers {
+            return common;
+        }
+        Self {
+            ids,
+            schedules,
+            late_ttl_seq,
+            starts_at_one,
+            ..common
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -116,6 +205,25 @@ impl Content {
             Seq(start)..Seq(end)
         };
         self.live.as_chunks().0.iter().map(run).collect()
+    }
+
+    /// The runs that a restore brings back: the live messages without the released ones.
+    #[must_use]
+    pub fn restored_runs(&self) -> Vec<Range<Seq>> {
+        let (mut released, mut runs) = (self.state.released.as_chunks().0.iter().peekable(), Vec::new());
+        for mut run in self.live_runs() {
+            while let Some(&&[first, last]) = released.peek().filter(|range| range[0] < run.end.0) {
+                runs.push(run.start..Seq(first));
+                run.start = run.start.max(Seq(last.saturating_add(1)));
+                if last >= run.end.0 {
+                    break;
+                }
+                released.next();
+            }
+            runs.push(run);
+        }
+        runs.retain(|run| !run.is_empty());
+        runs
     }
 }
 

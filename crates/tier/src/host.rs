@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -51,6 +51,9 @@ pub struct Applied {
     pub bytes: u64,
 }
 
+/// Number of requests to save that a replica remembers.
+const SAVE_REQUESTS_MAX: usize = 64;
+
 /// A snapshot of a stream's messages and state at one log index.
 #[derive(Debug)]
 pub struct Pinned {
@@ -73,6 +76,8 @@ pub trait Stream {
     fn created_ns(&self) -> i64;
     fn manifest(&self) -> Option<&Arc<Manifest>>;
     fn applied(&self) -> Applied;
+    /// Size of the message ids in the last [pinned](Self::pin) state.
+    fn pinned_id_bytes(&self) -> u64;
     fn leads(&self) -> bool;
     /// Whether the server's and the account's limits allow `bytes` more on disk.
     fn has_room(&self, bytes: u64) -> bool;
@@ -146,6 +151,10 @@ pub trait Host: Send + Sync {
     fn keep_table(&self, piece: &Piece, table: Bytes);
     /// Takes the names of pieces that cold reads have found missing or corrupt.
     fn take_suspects(&self) -> Vec<String>;
+    /// Whether a server of the cluster is of a version that applies only a part of a restored state.
+    fn has_earlier_peers(&self) -> bool {
+        false
+    }
     /// Logs the first failure of a series, or with `None` the recovery.
     fn log_failure(&self, _error: Option<&Error>) {}
 }
@@ -186,6 +195,20 @@ pub(crate) struct Progress {
     /// This server's latest uploads: each piece's [`Piece::random`], and the monotonic time of its upload.
     pub(crate) uploads: VecDeque<(u64, u64)>,
     pub(crate) is_local: bool,
+    pub(crate) saves: Saves,
+    /// The manifests that backups in progress read from.
+    held: Vec<Weak<Manifest>>,
+}
+
+/// The requests to save now, numbered from 1.
+#[derive(Debug, Default)]
+pub(crate) struct Saves {
+    /// The tokens of the latest requests, the newest first.
+    tokens: VecDeque<u64>,
+    pub(crate) requested: u64,
+    /// The latest request that needs a new head even without a change.
+    pub(crate) forced: u64,
+    pub(crate) done: u64,
 }
 
 impl Shared {
@@ -193,6 +216,41 @@ impl Shared {
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.0.lock().is_local
+    }
+
+    /// Asks the leader's loop to save now, unless it has had this `token` before. Returns whether the bucket has everything
+    /// that was applied at the first call. With `is_forced` it writes a head in any case, which proves that the stream still
+    /// owns its folder. The caller must wake the loop.
+    #[must_use]
+    pub fn save(&self, token: u64, is_forced: bool) -> bool {
+        let saves = &mut self.0.lock().saves;
+        if let Some(age) = saves.tokens.iter().position(|known| *known == token) {
+            return saves.done >= saves.requested - age as u64;
+        }
+        saves.tokens.truncate(SAVE_REQUESTS_MAX - 1);
+        saves.tokens.push_front(token);
+        saves.requested += 1;
+        if is_forced {
+            saves.forced = saves.requested;
+        }
+        false
+    }
+
+    /// Keeps this replica from deleting the pieces of `manifest` until the result is dropped. The caller must then wake the
+    /// leader's loop.
+    #[must_use]
+    pub fn hold(&self, manifest: &Manifest) -> Arc<Manifest> {
+        let (hold, held) = (Arc::new(manifest.clone()), &mut self.0.lock().held);
+        held.retain(|hold| hold.strong_count() > 0);
+        held.push(Arc::downgrade(&hold));
+        hold
+    }
+
+    /// The names of the [held](Self::hold) pieces.
+    pub(crate) fn held_pieces(&self) -> BTreeSet<String> {
+        let held: Vec<_> = self.0.lock().held.iter().filter_map(Weak::upgrade).collect();
+        let pieces = held.iter().flat_map(|manifest| &manifest.pieces);
+        pieces.map(Piece::name).collect()
     }
 
     /// Asks the leader's loop to drop the lost messages, and returns the request's number for [`Self::has_dropped`]. The

@@ -25,6 +25,8 @@ use crate::{Error, IDLE, Steps, names};
 
 /// Unsaved bytes that start a round before `upload_interval` has passed.
 const ROUND_BYTES: u64 = 16 << 20;
+/// Every head repeats the message ids of the duplicate window, so such a round also waits for this multiple of their size.
+const ROUND_ID_FACTOR: u64 = 8;
 /// Interval of the checks whether all replicas have downloaded their messages.
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -34,6 +36,8 @@ pub(crate) struct Leader {
     losses: Losses,
     /// When the pieces of a retired manifest may be deleted, monotonic.
     retire_at_ns: Option<u64>,
+    /// The manifest's `inherited_writer` and `limits` at the last step.
+    seen: (u64, Limits),
 }
 
 /// The leader's stream at the start of a step.
@@ -45,6 +49,9 @@ struct View {
     restoring: Option<String>,
     is_incoming: bool,
     applied: Applied,
+    pinned_id_bytes: u64,
+    /// The latest request to save now from before this view, and whether a forced one is open.
+    save_request: (u64, bool),
     is_short_of_room: bool,
     /// Whether the stream has offloaded messages, but no manifest.
     has_lost_manifest: bool,
@@ -52,6 +59,10 @@ struct View {
 
 async fn view(host: &impl Host) -> Result<Option<View>, Error> {
     let (account, policies) = (host.account().to_owned(), host.policies());
+    let save_request = {
+        let saves = &host.shared().0.lock().saves;
+        (saves.requested, saves.forced > saves.done)
+    };
     let view = move |stream: &mut dyn Stream, _| {
         let (config, manifest) = (stream.config(), stream.manifest().cloned());
         let current = manifest.as_ref().map(|manifest| manifest.settings());
@@ -77,6 +88,8 @@ async fn view(host: &impl Host) -> Result<Option<View>, Error> {
                 .cloned(),
             is_incoming: is_incoming(config),
             applied: stream.applied(),
+            pinned_id_bytes: stream.pinned_id_bytes(),
+            save_request,
             is_short_of_room: !stream.has_room(crate::ROOM_BYTES_MIN),
             manifest,
         })
@@ -138,6 +151,9 @@ impl Leader {
             if !wait.is_zero() && !seeded::has("tier-retired-early") {
                 return Ok(wait);
             }
+            if !host.shared().held_pieces().is_empty() {
+                return Ok(IDLE);
+            }
             // If the tier's URL is wrong, dropping the manifest would orphan the objects in the real bucket.
             if !tier.is_read_only && session::is_wrong_folder(&tier, manifest).await? {
                 return Err(Error::WrongFolder);
@@ -188,6 +204,15 @@ impl Leader {
             return commit(host, 0, Change::Phase(Phase::Retired.into()))
                 .await
                 .map(|_| Duration::ZERO);
+        }
+        let (inherited_writer, limits) =
+            std::mem::replace(&mut self.seen, (manifest.inherited_writer, manifest.limits));
+        if inherited_writer > manifest.inherited_writer {
+            // A new writer sweeps the folder soon, and finds the inherited pieces that are no longer needed.
+            self.session = None;
+        } else if let Some(session) = self.session.as_mut().filter(|_| limits != manifest.limits) {
+            // A restore elsewhere learns from the head that this cluster needs its pieces.
+            session.saved = None;
         }
         let tier = host.tier(&manifest.tier)?;
         let may_write = manifest.fenced.is_empty() && !tier.is_read_only;
@@ -254,8 +279,15 @@ impl Leader {
         let needs_room = view.is_short_of_room && manifest.offloads() && unsaved > 0;
         let has_news =
             self.losses.has_repairs() || manifest.garbage.iter().any(|garbage| garbage.unlisted_ns == 0);
-        if due_ns <= now.mono_ns || unsaved >= ROUND_BYTES || needs_room || has_news {
+        let is_large = unsaved >= ROUND_BYTES.max(view.pinned_id_bytes * ROUND_ID_FACTOR);
+        let (request, is_forced) = view.save_request;
+        let is_asked = is_forced || since.is_some() && request > host.shared().0.lock().saves.done;
+        let is_due = due_ns <= now.mono_ns || is_large || needs_room || has_news || is_asked;
+        if is_due {
             round::run(host, tier, session, &self.losses).await?;
+        }
+        host.shared().0.lock().saves.done = request;
+        if is_due {
             return Ok(Duration::ZERO);
         }
         let tidy = session.tidy(host, tier, manifest).await?;

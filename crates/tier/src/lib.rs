@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, select};
 
+pub use self::head::{ActiveSchedules, MessageId};
 pub use bucket::{Bucket, BucketError, Condition, Listing, Version, without_location};
 pub use deletion::Remains;
 pub use head::{Content, Found, Head, SavedConsumer, SourcePosition, StreamState, list};

@@ -92,9 +92,13 @@ pub struct Manifest {
     pub garbage: Vec<Garbage>,
     #[prost(message, required, tag = "13")]
     pub saved: Saved,
-    /// The last sequence of the stream's latest restore. The sequences after it may have been used before.
+    /// The last sequence of the stream's latest restore.
     #[prost(uint64, optional, tag = "14")]
     pub restored_seq: Option<u64>,
+    /// The pieces of the writers up to this number are never deleted, since the cluster that this one has restored the
+    /// stream from may still read them. 0 once the operator has confirmed that it is gone.
+    #[prost(uint64, tag = "15")]
+    pub inherited_writer: u64,
 }
 
 /// The local limits in force; 0 stands for none.
@@ -140,7 +144,7 @@ pub struct Entry {
     /// needs no writer.
     #[prost(fixed64, tag = "1")]
     pub token: u64,
-    #[prost(oneof = "Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Change", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub change: Option<Change>,
 }
 
@@ -171,9 +175,12 @@ pub enum Change {
     /// Drops a retired manifest.
     #[prost(bool, tag = "12")]
     End(bool),
-    /// Ends a restore. The state has only the last sequence and the positions in the sources.
+    /// Ends a restore, with [`StreamState::into_entry`](crate::StreamState::into_entry).
     #[prost(message, tag = "13")]
-    Restored(crate::StreamState),
+    Restored(Box<crate::StreamState>),
+    /// The operator has confirmed that no other cluster reads the inherited pieces.
+    #[prost(bool, tag = "14")]
+    TakeOver(bool),
 }
 
 /// Replaces the pieces within a range of sequences, or adds those of the range after `uploaded_seq`.
@@ -266,6 +273,7 @@ impl Manifest {
                     .retain(|garbage| names.binary_search(&garbage.name).is_err());
             }
             Change::Fenced(reason) => self.fenced = reason,
+            Change::TakeOver(_) => self.inherited_writer = 0,
             Change::Begin(_) | Change::End(_) | Change::Phase(_) | Change::Restored(_) => return false,
         }
         true
@@ -358,6 +366,12 @@ impl Manifest {
     #[must_use]
     pub fn object(&self, piece: &Piece) -> String {
         format!("{}/{}", self.folder, piece.name())
+    }
+
+    /// Whether another cluster may still read the object `name`.
+    #[must_use]
+    pub fn is_inherited(&self, name: &str) -> bool {
+        crate::names::parse_piece(name).is_some_and(|(.., writer)| writer <= self.inherited_writer)
     }
 
     /// Whether anything was saved or uploaded, so that an empty folder means a loss or a wrong URL.

@@ -55,6 +55,7 @@ impl Shared {
         (status.tier, status.id) = (manifest.tier.clone(), manifest.id().to_owned());
         status.activity = activity.to_owned();
         status.saved_seq = manifest.saved.seq;
+        status.inherited = manifest.inherited_writer != 0;
         if manifest.saved.time_ns != 0 {
             status.saved_time = GoTime(manifest.saved.time_ns);
         }

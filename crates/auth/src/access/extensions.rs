@@ -17,7 +17,7 @@ struct Extension {
     needs: &'static [&'static str],
 }
 
-const EXTENSIONS: [Extension; 17] = [
+const EXTENSIONS: [Extension; 18] = [
     // A template's streams are named after the subjects that are published to later.
     Extension {
         tail: "STREAM.TEMPLATE.CREATE.*",
@@ -71,6 +71,11 @@ const EXTENSIONS: [Extension; 17] = [
         tail: "TIER.LIST",
         name: "TIER",
         needs: &["STREAM.NAMES"],
+    },
+    Extension {
+        tail: "TIER.SAVE",
+        name: "TIER",
+        needs: &["STREAM.SNAPSHOT.?"],
     },
     Extension {
         tail: "TIER.RESTORE",

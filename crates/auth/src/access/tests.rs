@@ -189,6 +189,7 @@ fn a_deny_entry_covers_the_extensions_near_it() {
         ("$JS.API.STREAM.INFO.S", "$JS.API.STREAM.EXPLAIN.S"),
         ("$JS.API.STREAM.MSG.DELETE.S", "$JS.API.STREAM.TIER.S"),
         ("$JS.API.STREAM.NAMES", "$JS.API.TIER.LIST"),
+        ("$JS.API.STREAM.SNAPSHOT.S", "$JS.API.TIER.SAVE"),
         ("$JS.API.STREAM.RESTORE.S", "$JS.API.TIER.RESTORE"),
         ("$SYS.REQ.SERVER.PING.JSZ", "$SYS.REQ.SERVER.PING.CONSOLE"),
     ] {

@@ -11,6 +11,7 @@ mod server;
 mod shared;
 mod snapshot;
 mod streams;
+mod tiers;
 
 use std::process::ExitCode;
 
@@ -115,7 +116,7 @@ fn examine(snapshot: &Snapshot) -> Vec<Outcome<'_>> {
         findings: (check.find)(snapshot),
         gap: snapshot.gaps.get(&check.source),
     };
-    let first = cluster::CHECKS.iter().map(outcome);
+    let first = cluster::CHECKS.iter().chain(tiers::CHECKS).map(outcome);
     let last = [server::CHECKS, streams::CHECKS, consumers::CHECKS]
         .into_iter()
         .flatten();

@@ -21,7 +21,7 @@ fn describe(rule: &Rule) -> (Source, Command) {
         (rules::STREAM_UNAVAILABLE, _) => (Source::Streams, Inspect::Streams),
         (rules::REFUSED_PUBLISHES, _) => (Source::Refusals, Inspect::Stream),
         (rules::DATA_LOST, _) => (Source::Servers, Inspect::Stream),
-        (rules::TIER_FAILING | rules::TIER_FENCED | rules::TIER_UNSAVED, _) => {
+        (rules::TIER_FAILING | rules::TIER_FENCED | rules::TIER_UNSAVED | rules::TIER_INHERITED, _) => {
             (Source::Tiers, Inspect::StreamTier)
         }
         (rules::OLD_WORK, _) => (Source::Streams, Inspect::Consumers),
@@ -112,6 +112,12 @@ impl Found {
                     .get(&index)
                     .into_iter()
                     .flat_map(findings::tier::examine),
+            );
+            problems.extend(
+                snapshot
+                    .not_saved
+                    .get(&index)
+                    .map(|cause| rules::TIER_SKIPPED.because(cause)),
             );
             if let Some(group) = &stream.cluster {
                 problems.extend(findings::replicas::examine(group, stream.config.num_replicas));

@@ -14,7 +14,7 @@ use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::errors::CONSUMER_NOT_FOUND;
 use natterjack_jsapi::extensions::ConsumerStatus;
-use natterjack_jsapi::extensions::tier::{STREAM_TIER, TierStatus};
+use natterjack_jsapi::extensions::tier::{STREAM_TIER, SavedStream, TierStatus};
 use natterjack_jsapi::stream::{Storage, StreamInfo};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ const ACCOUNTS_MAX: u32 = 100_000;
 const NOT_ENABLED_FOR_ACCOUNT: u16 = 10039;
 const NOT_ENABLED: u16 = 10076;
 /// The response to `STREAM.TIER` for a stream without a tier.
-const NO_TIER: u16 = 10052;
+pub(super) const NO_TIER: u16 = 10052;
 
 /// A part of the snapshot that checks depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +54,8 @@ pub(super) enum Source {
     Refusals,
     /// The state of the streams' tiers.
     Tiers,
+    /// The streams in the tiers' buckets.
+    SavedStreams,
     /// What `CONSUMER.EXPLAIN` adds to the infos.
     Explanations,
 }
@@ -95,6 +97,10 @@ pub(super) struct Snapshot {
     /// By the index in `streams`.
     pub(super) refusals: BTreeMap<usize, Refusals>,
     pub(super) tiers: BTreeMap<usize, TierStatus>,
+    /// Why a policy does not save a stream.
+    pub(super) not_saved: BTreeMap<usize, String>,
+    /// The streams in all tiers, if none here has had a message.
+    pub(super) saved: Vec<SavedStream>,
     /// By the index in `consumers`, for those that need one.
     pub(super) explanations: BTreeMap<usize, (ConsumerStatus, Explanation)>,
     pub(super) unavailable_streams: Vec<Owned<Unavailable>>,
@@ -136,6 +142,7 @@ impl Snapshot {
         } else {
             snapshot.collect_as_user(session).await?;
         }
+        super::tiers::collect(&mut snapshot, session).await?;
         if !snapshot.unavailable_streams.is_empty() {
             let reason = "unavailable streams cannot be inspected";
             snapshot.add_gap(
@@ -150,6 +157,7 @@ impl Snapshot {
         for (source, basis) in [
             (Source::Refusals, Source::Streams),
             (Source::Tiers, Source::Streams),
+            (Source::SavedStreams, Source::Streams),
             (Source::Explanations, Source::Consumers),
         ] {
             if let Some(gap) = snapshot.gaps.get(&basis).cloned() {
@@ -207,6 +215,11 @@ impl Snapshot {
         for (index, response) in self.explain(session, Source::Refusals, calls).await {
             self.refusals
                 .extend(Refusals::deserialize(&response["refused"]).map(|refusals| (index, refusals)));
+            self.not_saved.extend(
+                response["not_saved"]
+                    .as_str()
+                    .map(|cause| (index, cause.to_owned())),
+            );
         }
         let on_disk = self
             .streams

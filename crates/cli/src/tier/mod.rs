@@ -1,6 +1,7 @@
-//! Tiered storage: `stream tier`, `tier ls` and `tier restore`. Only Natterjack has it.
+//! Tiered storage: `stream tier`, `tier ls`, `tier save` and `tier restore`. Only Natterjack has it.
 
 mod restore;
+mod save;
 pub(crate) mod settings;
 
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "stream tier" => show(session).await,
         "tier ls" => print_streams(session, "Saved Streams", &list(session).await?),
+        "tier save" => save::run(session).await,
         "tier restore" => restore::run(session).await,
         _ => bail!("{path} is not implemented"),
     }
@@ -92,6 +94,7 @@ pub(crate) fn rows(sheet: &mut Sheet, status: &TierStatus) {
     sheet.text("Error", &status.error);
     sheet.text("Activity", &status.activity);
     sheet.row_if(status.lost > 0, "Lost Messages", status.lost);
+    sheet.row_if(status.inherited, "Takeover", "not confirmed");
     sheet.row("Saved Sequence", status.saved_seq);
     sheet.row("Saved At", Cell::time(status.saved_time));
     sheet.row("Last Sequence", status.last_seq);

@@ -12,10 +12,12 @@ use natterjack_jsapi::extensions::tier::{FENCED, SavedStream, SavedStreams, TIER
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::input::fields;
 use crate::session::{NO_META_LEADER, NoJetStream, Session, is_api_error, parse_response};
 use crate::typed::from_value;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
+use crate::view::{Cell, Table, outln};
 
 /// Time without an answer after which the request is repeated: at first, and at most.
 const REPEAT_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
@@ -27,16 +29,87 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Most streams that one poll asks for their progress.
 const POLLED_MAX: usize = 16;
 
-pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
+/// A request with the tier, and those of the arguments `keys` that are given.
+pub(super) fn selection(session: &Session, keys: &[&str]) -> anyhow::Result<Value> {
     let args = &session.args;
     let mut request = json!({"tier": args.require("tier")?});
-    for key in ["account", "stream", "id"] {
+    for &key in keys {
         match args.text(key) {
-            // An unset shell variable must not widen the restore to all streams.
+            // An unset shell variable must not widen the request to all streams.
             Some("") => bail!("the {key} is empty"),
             Some(value) => request[key] = value.into(),
             None => {}
         }
+    }
+    Ok(request)
+}
+
+/// The fields of the saved configurations that the flags change.
+fn changes(session: &Session) -> anyhow::Result<Value> {
+    let args = &session.args;
+    let mut config = args
+        .non_empty("config")
+        .map_or_else(|| Ok(json!({})), fields::from_file)?;
+    if !config.is_object() || !matches!(config["placement"], Value::Null | Value::Object(_)) {
+        bail!("--config must be a JSON object, and so must its placement");
+    }
+    if args.given("cluster") {
+        config["placement"]["cluster"] = args.string("cluster").into();
+    }
+    if args.given("tag") {
+        config["placement"]["tags"] = args
+            .list("tag")
+            .into_iter()
+            .filter(|tag| !tag.is_empty())
+            .collect();
+    }
+    if let Some(replicas) = args.number("replicas")? {
+        config["num_replicas"] = replicas.into();
+    }
+    if let Some(bytes) = args.size("max-bytes")? {
+        config["max_bytes"] = bytes.into();
+    }
+    Ok(config)
+}
+
+fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
+    if streams.is_empty() && !session.out.json {
+        return Ok(outln!(session, "No Restored Streams")?);
+    }
+    let columns = ["Account", "Stream", "ID", "Saved Seq", "Saved Time", "Result"];
+    let mut table = Table::new("Restored Streams", &columns);
+    for saved in streams {
+        table.row([
+            Cell::from(&saved.account),
+            Cell::from(&saved.stream),
+            Cell::from(&saved.id),
+            Cell::from(saved.saved_seq),
+            Cell::time(saved.saved_time),
+            Cell::from(if saved.existed {
+                "already there"
+            } else {
+                "restored"
+            }),
+        ]);
+    }
+    session.out.table(&table)?;
+    if streams.iter().any(|saved| saved.inherited) {
+        log(
+            "The objects with offloaded messages are kept, since the cluster that saved them may still read them. \
+             Once it is gone for good, run this command with --take-over",
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
+    let (args, config) = (&session.args, changes(session)?);
+    let mut request = selection(session, &["account", "stream", "id"])?;
+    if config != json!({}) {
+        request["config"] = config;
+    }
+    if args.is_on("take-over") {
+        request["take_over"] = true.into();
     }
     let mut streams = super::list(session).await?;
     streams.retain(|saved| {
@@ -57,30 +130,31 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let can_watch = !session.client().await?.server_info().acc_is_sys;
     let progress = Progress::new(can_watch && args.is_on("progress"), total, Unit::Messages);
     let restored = tokio::select! {
-        restored = wait(session, &request, &streams) => restored?,
+        restored = wait(session, TIER_RESTORE, &request, &streams) => restored?,
         never = watch(session, &streams, &progress), if can_watch => match never {},
     };
     progress.complete();
-    super::print_streams(session, "Restored Streams", &restored)
+    print(session, &restored)
 }
 
 fn outcome(reply: Option<Message>) -> anyhow::Result<Value> {
-    let reply = reply.context("the connection was lost; the same command continues the restore")?;
+    let reply = reply.context("the connection was lost; the same command continues")?;
     if reply.status().is_some() {
         bail!(NoJetStream);
     }
     parse_response(reply.payload())
 }
 
-/// Sends `request` until it succeeds, or fails for good. It selects the saved `streams`.
-async fn wait(
+/// Sends `request` to `call` until it succeeds, or fails for good. For a restore, it selects the saved `streams`.
+pub(super) async fn wait(
     session: &Session,
+    call: &str,
     request: &Value,
     streams: &[SavedStream],
 ) -> anyhow::Result<Vec<SavedStream>> {
     let client = session.client().await?;
     let (subject, inbox) = (
-        format!("{}{TIER_RESTORE}", session.context.api_prefix()),
+        format!("{}{call}", session.context.api_prefix()),
         client.new_inbox(),
     );
     let mut replies = client.subscribe(&inbox).await?;
@@ -115,7 +189,7 @@ async fn wait(
             Ok(Err(error)) if error.is::<NoJetStream>() || is_api_error(&error, NO_META_LEADER) => {
                 retries += 1;
                 if retries == RETRIES_MAX {
-                    return Err(error.context("the restore is not complete; the same command continues it"));
+                    return Err(error.context("it is not complete; the same command continues it"));
                 } else if retries == 1 {
                     log(format_args!("Retrying: {error:#}"));
                 }
@@ -125,7 +199,7 @@ async fn wait(
             Err(_) => {
                 if session.args.is_on("progress") {
                     log(format_args!(
-                        "Still restoring after {} s",
+                        "Still working after {} s",
                         started.elapsed().as_secs()
                     ));
                 }

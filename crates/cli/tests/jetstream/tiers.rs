@@ -32,7 +32,7 @@ fn streams_are_saved_listed_and_restored() {
     ok(&old, "kv put B key value");
     ok(&old, "str edit S --metadata team=shop --local-age 1w");
     wait_for(&old, "S", "local_age_limit", 7 * 86_400 * 1_000_000_000);
-    wait_for(&old, "S", "saved_seq", 3);
+    assert_eq!(json(&old, "tier save cold S -j")[0]["saved_seq"], 3);
     wait_for(&old, "KV_B", "saved_seq", 1);
     assert_has(
         &ok(&old, "str info S"),
@@ -57,7 +57,21 @@ fn streams_are_saved_listed_and_restored() {
         "{restored}"
     );
     assert_eq!(json(&new, "str state S -j")["state"]["messages"], 3);
-    ok(&new, "tier restore cold");
+    assert_eq!(json(&new, "str tier S -j")["inherited"], true);
+    assert_has(
+        &ok(
+            &new,
+            "tier restore cold --take-over --max-bytes 1MB --cluster west --tag ssd",
+        ),
+        &["already there", " restored "],
+    );
+    assert!(json(&new, "str tier S -j")["inherited"].is_null());
+    let config = json(&new, "str info KV_B -j")["config"].take();
+    assert_eq!(config["max_bytes"], 1 << 20);
+    assert_eq!(
+        config["placement"],
+        serde_json::json!({"cluster": "west", "tags": ["ssd"]})
+    );
     assert_eq!(ok(&new, "kv get B key --raw"), "value");
 }
 

@@ -6,8 +6,10 @@ use natterjack_jsapi::extensions::tier::{STREAM_TIER, TIER_LIST, TIER_RESTORE};
 use natterjack_jsapi::json;
 
 pub use natterjack_jsapi::extensions::OFF;
+pub use natterjack_jsapi::extensions::tier::{
+    ConfigChanges, RestoreRequest, SavedStream, TierSettings, TierStatus,
+};
 pub use natterjack_jsapi::extensions::tier::{FAILING, FENCED, LOCAL_AGE, LOCAL_BYTES, OK, TIER};
-pub use natterjack_jsapi::extensions::tier::{RestoreRequest, SavedStream, TierSettings, TierStatus};
 
 use super::JetStream;
 use super::api::validate_name;

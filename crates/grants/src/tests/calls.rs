@@ -40,7 +40,7 @@ const ALLOWED: [&str; 20] = [
     "CONSUMER.UNPIN.x.x",
     "$KV.x.x",
 ];
-const REFUSED: [&str; 25] = [
+const REFUSED: [&str; 26] = [
     "STREAM.CREATE.x",
     "STREAM.UPDATE.x",
     "STREAM.DELETE.x",
@@ -65,6 +65,7 @@ const REFUSED: [&str; 25] = [
     "STREAM.REDRIVE.x.x",
     "CONSUMER.UNBLOCK.x.x",
     "TIER.LIST",
+    "TIER.SAVE",
     "TIER.RESTORE",
 ];
 

@@ -155,6 +155,7 @@ impl JetStream {
     /// Applies the limits of the reloaded configuration.
     pub fn reconfigure(&self) {
         self.tiers.configure(&self.host.broker.config.load().tiers);
+        crate::tier::coverage::warn_of_account_names(self);
         self.apply_server_limits();
         let limits = {
             let mut current = self.batch_limits.lock();

@@ -14,7 +14,6 @@ use super::list::page;
 use super::{Request, StreamApiRequest};
 use crate::stream::findings;
 use crate::stream::task::{Proposals, StreamContext, StreamTask};
-use crate::stream::tiering::continue_after_copy;
 use crate::time;
 
 /// Names per page.
@@ -84,7 +83,6 @@ impl StreamApiRequest {
             .copied_seq
             .filter(|_| cx.group.check_identity(identity).is_ok());
         if let Some(seq) = copied {
-            continue_after_copy(cx, seq);
             cx.group.confirm_copied(id, seq, time::now());
         }
         copied.is_some()

@@ -34,7 +34,6 @@ use crate::consumer_settings::{
 use crate::stream::host::ServerHost;
 use crate::stream::outbox::Outbox;
 use crate::stream::task::{Creation, Read, StreamContext, StreamTask};
-use crate::stream::tiering::continue_after_copy;
 use crate::time;
 
 /// Length of generated names.
@@ -264,7 +263,6 @@ impl ConsumerCreation {
         if params.config.direct || params.config.sourcing {
             cx.group
                 .check_identity(self.api.request.stream_identity.as_deref().unwrap_or_default())?;
-            continue_after_copy(cx, params.config.opt_start_seq.saturating_sub(1));
             let start = cx.group.adapt_source_consumer(&mut params.config, &name());
             self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }

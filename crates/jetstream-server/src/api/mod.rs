@@ -322,7 +322,7 @@ impl ApiTask {
             ApiCall::TemplateDelete { template } => self.template_delete(request, template).await,
             ApiCall::StreamNames => self.stream_names(directory, request),
             ApiCall::StreamList => self.stream_list(request).await,
-            ApiCall::StreamTier { .. } | ApiCall::TierList | ApiCall::TierRestore => {
+            ApiCall::StreamTier { .. } | ApiCall::TierList | ApiCall::TierSave | ApiCall::TierRestore => {
                 self.start_tier_call(request, call)
             }
             ApiCall::MsgNext { .. } | ApiCall::DirectGet { .. } => {}

@@ -74,6 +74,7 @@ impl PendingChanges {
             | ApiCall::StreamNames
             | ApiCall::StreamList
             | ApiCall::TierList
+            | ApiCall::TierSave
             | ApiCall::TierRestore => {
                 let client = request.conn().map(Arc::as_ptr);
                 self.owners

@@ -34,10 +34,19 @@ pub(super) fn parse_purge(request: &Request, strict: bool) -> Result<Purge, ApiE
 impl StreamApiRequest {
     pub(super) fn explain_stream(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
         let mut json = self.stream_info(cx)?;
-        if let Some(refusals) = cx.stream.activity.refusals() {
+        let refused = cx
+            .stream
+            .activity
+            .refusals()
+            .map(|refusals| ("refused", serde_json::json!(refusals)));
+        let skipped = self.account.jetstream.why_not_saved(&cx.stream);
+        for (name, value) in refused
+            .into_iter()
+            .chain(skipped.map(|cause| ("not_saved", cause.into())))
+        {
             // Replaces the info's closing brace.
             json.pop();
-            json.extend_from_slice(format!(",\"refused\":{}}}", serde_json::json!(refusals)).as_bytes());
+            json.extend_from_slice(format!(",\"{name}\":{value}}}").as_bytes());
         }
         Ok(json)
     }

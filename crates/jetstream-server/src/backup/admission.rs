@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use natterjack_broker::login::limits::max_payload;
 use natterjack_cluster::rpc::{Capacity, ask_all};
 use natterjack_formats::archive::{CONSUMERS, Entry, STATE};
@@ -19,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
+use crate::backup::restore::Rest;
 use crate::backup::staging::StagingKey;
 use crate::consumer_settings::check_restored;
 use crate::directory::StreamDirectory;
@@ -191,14 +194,14 @@ impl Drop for Restore {
 struct ArchivedState {
     bytes: u64,
     last_seq: u64,
+    natterjack_state: String,
 }
 
 /// Admits the entries of an archive, and collects those that are stored after the messages.
 pub(super) struct Content {
     restore: Arc<Restore>,
     admission: ArchiveAdmission,
-    pub(super) last_seq: u64,
-    pub(super) consumers: Vec<(String, Vec<u8>)>,
+    pub(super) rest: Rest,
 }
 
 impl Content {
@@ -218,8 +221,7 @@ impl Content {
         Self {
             restore: Arc::clone(restore),
             admission: ArchiveAdmission::new(environment, restore.config.clone(), max_payload, room.free),
-            last_seq: 0,
-            consumers: Vec::new(),
+            rest: Rest::default(),
         }
     }
 
@@ -235,13 +237,15 @@ impl Content {
                 .map_err(|error| errors::stream_restore(format_args!("error in state.json: {error}")))?;
             self.admission.admit_total(state.bytes)?;
             restore.check_reservation(state.bytes)?;
-            self.last_seq = state.last_seq;
+            self.rest.last_seq = state.last_seq;
+            self.rest.state = (STANDARD.decode(state.natterjack_state))
+                .map_err(|error| errors::stream_restore(format_args!("error in state.json: {error}")))?;
         } else if let Some(name) = name.strip_prefix(CONSUMERS) {
             let (name, config) = self
                 .admission
                 .admit_consumer(name, &mut entry.payload, time::now())?;
             check_restored(&restore.account, &restore.rights, &restore.config, &name, &config)?;
-            self.consumers.push((name, entry.payload));
+            self.rest.consumers.push((name, entry.payload));
         }
         Ok(None)
     }

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::backup::admission::Restore;
-use crate::backup::restore::{RestoreTarget, restore_archive};
+use crate::backup::restore::{Rest, RestoreTarget, restore_archive};
 use crate::directory::{AssignedStream, MetaDirectory, Near};
 use crate::meta::requests::{self, StreamChange};
 use crate::reconcile::local_replicas::OpenReplica;
@@ -66,6 +66,9 @@ struct ArchiveChunk {
     /// With `is_end`: the stream's last sequence.
     #[prost(uint64, tag = "4")]
     last: u64,
+    /// With `is_end`: [`Rest::state`].
+    #[prost(bytes = "vec", tag = "5")]
+    state: Vec<u8>,
 }
 
 /// The reply to an [`ArchiveChunk`].
@@ -144,7 +147,12 @@ impl RestoreTarget for RemoteTarget<'_> {
         Ok(())
     }
 
-    async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+    async fn finish(&self, rest: Rest) -> Result<(), ApiError> {
+        let Rest {
+            last_seq,
+            consumers,
+            state,
+        } = rest;
         let items = consumers.into_iter().map(|(name, payload)| ArchiveEntry {
             name: name.into_bytes(),
             payload,
@@ -155,6 +163,7 @@ impl RestoreTarget for RemoteTarget<'_> {
             items: items.collect(),
             is_end: true,
             last: last_seq,
+            state,
         };
         self.send_chunk(chunk).await
     }
@@ -166,7 +175,12 @@ impl ArchiveChunk {
             let consumers = self.items.into_iter();
             let consumers =
                 consumers.map(|item| (String::from_utf8_lossy(&item.name).into_owned(), item.payload));
-            return replica.stream.finish(self.last, consumers.collect()).await;
+            let rest = Rest {
+                last_seq: self.last,
+                consumers: consumers.collect(),
+                state: self.state,
+            };
+            return replica.stream.finish(rest).await;
         }
         let entries = self.items.into_iter().map(|item| archive::Entry {
             name: item.name,

@@ -11,7 +11,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_formats::archive::{Entry, Unpacker};
-use natterjack_jetstream::Effects as _;
+use natterjack_jetstream::{Effects as _, read_saved_state};
 use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_mailbox::{Mailbox, MailboxQueue};
 use natterjack_net::spawn::run_blocking;
@@ -179,12 +179,17 @@ pub(crate) trait RestoreTarget: Sync {
     /// Stores messages, in order.
     fn store_messages(&self, messages: Vec<Entry>) -> impl Future<Output = Result<(), ApiError>> + Send;
 
-    /// Sets the stream's last sequence, stores the consumers, and waits until everything is durable.
-    fn finish(
-        &self,
-        last_seq: u64,
-        consumers: Vec<(String, Vec<u8>)>,
-    ) -> impl Future<Output = Result<(), ApiError>> + Send;
+    /// Stores the `rest`, waits until everything is durable, and checks that nothing was lost.
+    fn finish(&self, rest: Rest) -> impl Future<Output = Result<(), ApiError>> + Send;
+}
+
+/// What an archive has besides its messages.
+#[derive(Debug, Default)]
+pub(crate) struct Rest {
+    pub(super) last_seq: u64,
+    pub(super) consumers: Vec<(String, Vec<u8>)>,
+    /// The encoded state for [`read_saved_state`]; empty from nats-server or an earlier version.
+    pub(super) state: Vec<u8>,
 }
 
 /// Creates the stream from the complete archive in `path`, and returns the API response. A failure leaves no stream.
@@ -240,7 +245,7 @@ pub(crate) async fn restore_archive(
         (unpacker, content, messages) = read.await.map_err(errors::stream_restore)?;
         match messages? {
             messages if messages.is_empty() => {
-                return target.finish(content.last_seq, content.consumers).await;
+                return target.finish(content.rest).await;
             }
             messages => target.store_messages(messages).await?,
         }
@@ -252,15 +257,31 @@ impl RestoreTarget for Arc<Stream> {
         append_messages(self, messages).await
     }
 
-    async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+    async fn finish(&self, rest: Rest) -> Result<(), ApiError> {
+        let Rest {
+            last_seq,
+            consumers,
+            state,
+        } = rest;
         wait_until_durable(self).await?;
+        if !state.is_empty() {
+            let state = Box::new(run_blocking(state.len() > BATCH_BYTES, || {
+                read_saved_state(&state, last_seq)
+            })?);
+            let stored = self.ask(|reply| ArchiveRequest::RestoreState(state, reply));
+            stored.await.ok_or(errors::STREAM_NOT_FOUND)?;
+            wait_until_durable(self).await?;
+        }
         let finished = self.ask(|reply| ArchiveRequest::FinishRestore {
             last_seq,
             consumers,
             reply,
         });
         finished.await.ok_or(errors::STREAM_NOT_FOUND)??;
-        wait_until_durable(self).await
+        wait_until_durable(self).await?;
+        self.ask(ArchiveRequest::CheckRestore)
+            .await
+            .ok_or(errors::STREAM_NOT_FOUND)?
     }
 }
 

@@ -114,6 +114,7 @@ impl JetStream {
     /// The store cannot be read or a stream's folder belongs to another stream.
     pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
         self.check_misplaced()?;
+        tier::coverage::warn_of_account_names(self);
         inline_commit::start(&self.store);
         self.apply_verify_rate();
         for account in self.host.broker.accounts.all() {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::consumer_names::{Cursor, NameUpdates};
 use super::handover::HandoverRequest;
-use crate::tier::restore::Progress;
+use crate::tier::progress::{Progress, TierAction};
 
 requests! {
     /// Asks a stream's leader to send the stream info to the client at `reply`, once meta log entry `index` has taken
@@ -67,6 +67,8 @@ requests! {
     pub(crate) TierBytes = "TierBytes" { account: String, tier: String } -> Vec<(u64, u64)>;
     /// Asks a stream's leader how its restore from a tier is going.
     pub(crate) TierProgress = "TierProgress" { group: u64 } -> Option<Progress>;
+    /// The same, after the leader has taken an action. Needs `LEVEL_RESTORES`.
+    pub(crate) TierAct = "TierAct" { group: u64, action: TierAction } -> Option<Progress>;
 }
 
 /// The change that a [`SendInfo`] reports, which selects the response type.
@@ -130,6 +132,7 @@ mod tests {
         round_trip::<TierIsLocal>(r#"{"TierIsLocal":{"group":1}}"#);
         round_trip::<TierBytes>(r#"{"TierBytes":{"account":"A","tier":"cold"}}"#);
         round_trip::<TierProgress>(r#"{"TierProgress":{"group":1}}"#);
+        round_trip::<TierAct>(r#"{"TierAct":{"group":1,"action":"TakeOver"}}"#);
         round_trip::<Accounts>(r#""Accounts""#);
     }
 
@@ -165,6 +168,10 @@ mod tests {
         check::<Progress>(r#"{"state":"ok","activity":"opening","error":""}"#);
         check::<Progress>(
             r#"{"state":"ok","activity":"","error":"","folder":{"tier":"cold","id":"a","writers":[1],"is_restored":true,"is_read_only":false,"saved_seq":2,"saved_ns":3},"tells_folder":true}"#,
+        );
+        check::<Vec<TierAction>>(r#"[{"Save":{"token":1,"is_forced":true}},"CloseIfUnused","TakeOver"]"#);
+        check::<Progress>(
+            r#"{"state":"ok","activity":"","error":"","tier":"cold","is_inherited":true,"is_done":true}"#,
         );
         check::<ReplicaDigest>(r#"{"applied":1,"digest":2}"#);
     }

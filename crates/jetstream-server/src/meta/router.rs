@@ -24,7 +24,8 @@ use super::cluster_info;
 use super::requests::{
     AccountUsage, Accounts, AccountsUsage, AddTombstone, ChangedNames, CheckConfig, ConsumerInfos,
     ConsumerRequest, DropTombstones, FetchAccount, Handover, RecordDurables, ReplicaContent, SendInfo,
-    StreamChange, StreamInfos, StreamSizes, TierBytes, TierIsLocal, TierProgress, Tombstones, YieldConsumer,
+    StreamChange, StreamInfos, StreamSizes, TierAct, TierBytes, TierIsLocal, TierProgress, Tombstones,
+    YieldConsumer,
 };
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
@@ -150,7 +151,8 @@ impl RequestRouter<'_> {
             Accounts(_) => jetstream.enabled_accounts(),
             TierIsLocal(r) => tier::peers::is_local(&jetstream, self.node, r.group),
             TierBytes(r) => tier::peers::local_usage(&jetstream, &r.account, &r.tier),
-            TierProgress(r) => tier::restore::led_progress(&jetstream, self.node, r.group).await,
+            TierProgress(r) => tier::progress::of_led(&jetstream, self.node, r.group, None).await,
+            TierAct(r) => tier::progress::of_led(&jetstream, self.node, r.group, Some(r.action)).await,
         });
         rpc::answer(self.node, from, request).await
     }

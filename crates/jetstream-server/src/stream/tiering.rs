@@ -10,9 +10,7 @@ use natterjack_jsapi::Nanos;
 use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus, offload_obstacle};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::panics::catch_async;
-use natterjack_store::Seq;
 use natterjack_stream_task::{Job, Reply, Tiering};
-use natterjack_subject::FilterSet;
 use natterjack_tier::{Entry, Manifest, Now, Shared};
 use tokio::task::JoinHandle;
 
@@ -31,6 +29,13 @@ pub(crate) enum TierRequest {
     /// Proposes an entry, and replies whether it was applied.
     Commit(Box<Entry>, Reply<bool>),
     Status(Reply<TierStatus>),
+    /// Makes the stream refuse messages on this server, and replies whether it does. With `if_unused`, only one that has
+    /// never had any.
+    Close {
+        if_unused: bool,
+        reply: Reply<bool>,
+    },
+    Reopen,
     /// Answers a request that has waited for the bucket.
     Respond(Box<dyn FnOnce(&mut StreamContext) + Send>),
 }
@@ -39,6 +44,14 @@ impl Job<ServerHost> for TierRequest {
     fn run(self: Box<Self>, task: &mut StreamTask) {
         match *self {
             Self::Status(reply) => reply.send(status(&mut task.cx)),
+            Self::Close { if_unused, reply } => {
+                let closes = !if_unused || task.cx.group.is_unused();
+                if closes {
+                    task.cx.group.set_closed(true);
+                }
+                reply.send(closes);
+            }
+            Self::Reopen => task.cx.group.set_closed(false),
             Self::Respond(respond) => respond(&mut task.cx),
             Self::Step(step) => task.run_tier_step(|cx| step(&mut cx.group, host::now())),
             Self::Commit(entry, reply) => task.commit_for_tier(Command::Tier(entry), reply),
@@ -106,29 +119,6 @@ fn status(cx: &mut StreamContext) -> TierStatus {
         }
     }
     status
-}
-
-/// Lets a restored stream skip the sequences up to `copied`, which a mirror or source has from before the restore.
-pub(crate) fn continue_after_copy(cx: &mut StreamContext, copied: u64) {
-    let Some(assigned) = cx.group.continue_after_copy(copied) else {
-        return;
-    };
-    let (account, name) = (&cx.stream.account, &cx.stream.name);
-    tracing::info!(
-        "Restored stream '{account} > {name}' continues after sequence {copied}, which a mirror or source has copied"
-    );
-    if cx
-        .group
-        .store()
-        .next_meta(&FilterSet::all(), Seq(assigned.start))
-        .is_some()
-    {
-        tracing::warn!(
-            "That mirror or source skips the new messages of '{account} > {name}' with the sequences {} to {}",
-            assigned.start,
-            assigned.end - 1
-        );
-    }
 }
 
 /// A tier's URL and endpoint.

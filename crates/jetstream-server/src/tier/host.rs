@@ -217,6 +217,10 @@ impl Host for TierHost {
             .unwrap_or_default()
     }
 
+    fn has_earlier_peers(&self) -> bool {
+        (self.jetstream()).is_ok_and(|jetstream| jetstream.host.restores_partly(&self.stream))
+    }
+
     fn log_failure(&self, error: Option<&Error>) {
         let (account, name) = (self.account(), &self.stream.name);
         match error {

@@ -2,8 +2,10 @@
 //!
 //! A saved stream is created as an incoming stream with the metadata key `RESTORING`. Its leader then takes over the head
 //! and fills it. Once the leader reports the activity `opening`, an update removes both keys. The stream itself holds the
-//! whole progress, so a repeated request, or the task [`run_opener`], continues after any interruption.
+//! whole progress, so a repeated request, or the task [`run_opener`], continues after any interruption. A stream of that name that
+//! has never had a message gives way, since applications declare their streams as soon as they reconnect.
 
+mod changes;
 mod conflict;
 mod streams;
 
@@ -15,28 +17,29 @@ use futures_util::{StreamExt as _, stream};
 use natterjack_broker::operator;
 use natterjack_bucket::Tier;
 use natterjack_jsapi::extensions::incoming::{INCOMING, SOURCE_POSITIONS};
-use natterjack_jsapi::extensions::tier::{OK, RESTORING, RestoreRequest, SavedStream, TIER};
+use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, RestoreRequest, SavedStream, TIER};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, GoTime, errors, json};
 use natterjack_tier::marker;
 use tokio::time::sleep;
 
-pub(crate) use self::streams::{Progress, led_progress};
+use self::changes::Changes;
 use super::listing::{Saved, find, tier_for, unavailable};
+use super::progress::{Progress, TierAction};
 use crate::directory::{ListedStream, StreamDirectory};
 use crate::{JetStream, JsAccount};
 
 /// Streams that one request restores at a time.
-const STREAMS_MAX: usize = 16;
+pub(super) const STREAMS_MAX: usize = 64;
 /// How long a stream may fail, or have no leader, before the request ends with that error.
-const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Shortest and longest interval of polling a stream's progress.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+pub(super) const POLL_INTERVAL: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(500));
 /// Interval of the search for restored streams that no request waits for.
 const OPENER_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a request waits for mirrors and sources to reach their restored origins. They give up on a silent origin after
-/// 10 s, and retry at least every 10 s.
-const COPIES_TIMEOUT: Duration = Duration::from_secs(25);
+/// How often a restore looks at a name that other requests change meanwhile.
+const ATTEMPTS: usize = 3;
 /// Causes, or ids, that an error lists.
 const FAILURES_LISTED: usize = 16;
 /// Streams with further causes that it names.
@@ -56,6 +59,7 @@ pub(crate) async fn run(
             "only the system account can restore the streams of other accounts",
         ));
     }
+    let changes = Changes::parse(&request.config)?;
     let mut all = find(jetstream, &tier, requester, account, name).await?;
     all.retain(|saved| id.is_none_or(|id| saved.listed.id == id));
     let is_named = name.is_some() || id.is_some();
@@ -71,12 +75,17 @@ pub(crate) async fn run(
         jetstream,
         tier: &tier,
         requester,
+        changes: &changes,
         is_named,
+        takes_over: request.take_over,
     };
     let is_namesake =
         |a: &Saved, b: &Saved| (&a.listed.account, &a.listed.stream) == (&b.listed.account, &b.listed.stream);
+    let mut names: Vec<_> = all.chunk_by(is_namesake).enumerate().collect();
+    // A copy that an application has declared is unused only until its origin is restored.
+    names.sort_by_cached_key(|(_, namesakes)| !restore.has_copy(&namesakes[0].listed));
     let mut restores = Vec::new();
-    for (n, namesakes) in all.chunk_by(is_namesake).enumerate() {
+    for (n, namesakes) in names {
         restores.push(async move { (n, &namesakes[0].listed, restore.one_of(namesakes).await) });
     }
     let mut results: Vec<_> = stream::iter(restores)
@@ -98,11 +107,15 @@ pub(crate) async fn run(
             }
         }
     }
-    restore.await_copies(&restored).await;
     match &failures[..] {
         [] => Ok(restored),
         [(_, error)] if is_named && restored.is_empty() => Err(error.clone()),
-        _ => Err(summary(restored.len(), &failures)),
+        _ => Err(summary(
+            "restored",
+            restored.len(),
+            &failures,
+            errors::stream_restore,
+        )),
     }
 }
 
@@ -111,7 +124,17 @@ fn list_ids<'a>(all: impl IntoIterator<Item = &'a Saved>) -> String {
     Vec::from_iter(all.into_iter().take(FAILURES_LISTED).map(describe)).join(", ")
 }
 
-fn summary(restored: usize, failures: &[(&SavedStream, ApiError)]) -> ApiError {
+fn no_leader() -> ApiError {
+    unavailable("the stream has no leader".into())
+}
+
+/// The error of a request that has `done` its work for `count` streams, and has these `failures`.
+pub(super) fn summary(
+    done: &str,
+    count: usize,
+    failures: &[(&SavedStream, ApiError)],
+    permanent: fn(String) -> ApiError,
+) -> ApiError {
     // One line for each cause, so that the streams of a missing account do not hide other causes.
     let mut by_cause: BTreeMap<&str, (&SavedStream, usize)> = BTreeMap::new();
     for (listed, error) in failures {
@@ -129,15 +152,15 @@ fn summary(restored: usize, failures: &[(&SavedStream, ApiError)]) -> ApiError {
         causes.push(format!("and {more} more causes, for {}", names.join(", ")));
     }
     let text = format!(
-        "{restored} of {} streams are restored; {}",
-        restored + failures.len(),
+        "{count} of {} streams are {done}; {}",
+        count + failures.len(),
         causes.join("; ")
     );
     let is_temporary = |(_, error): &(_, ApiError)| error.err_code == errors::CLUSTER_NOT_AVAIL.err_code;
     if failures.iter().all(is_temporary) {
         unavailable(text)
     } else {
-        errors::stream_restore(text)
+        permanent(text)
     }
 }
 
@@ -146,8 +169,10 @@ struct Restore<'a> {
     jetstream: &'a JetStream,
     tier: &'a Tier,
     requester: Option<&'a str>,
-    /// Whether the request names a stream, which then must not exist.
+    changes: &'a Changes,
+    /// Whether the request names a stream, which then must not exist unless it is taken over.
     is_named: bool,
+    takes_over: bool,
 }
 
 impl Restore<'_> {
@@ -167,26 +192,55 @@ impl Restore<'_> {
         Ok(account)
     }
 
+    /// Whether the cluster has a mirror or a stream with sources under the name of `saved`.
+    fn has_copy(self, saved: &SavedStream) -> bool {
+        let account = self.jetstream.account(&saved.account);
+        let existing = account.and_then(|account| StreamDirectory::of(&account).get(&saved.stream).ok());
+        existing.is_some_and(|stream| stream.config().mirror.is_some() || !stream.config().sources.is_empty())
+    }
+
     /// Restores the stream for which the bucket has these `namesakes`.
     async fn one_of(self, namesakes: &[Saved]) -> Result<SavedStream, ApiError> {
-        let SavedStream {
-            account,
-            stream: name,
-            ..
-        } = &namesakes[0].listed;
-        let account = self.account(account).await?;
-        let directory = StreamDirectory::of(&account);
-        let existing = match (directory.get(name).ok(), namesakes) {
-            (Some(existing), _) => existing,
-            (None, [saved]) => match self.create(&account, saved).await {
-                // Another request may have been first.
-                Err(error) if error == errors::STREAM_NAME_EXIST => directory.get(name).map_err(|_| error)?,
-                created => {
-                    return await_open(&account, &created?)
-                        .await
-                        .map(|()| saved.listed.clone());
+        let account = self.account(&namesakes[0].listed.account).await?;
+        let mut attempts = 1..ATTEMPTS;
+        let (stream, saved) = loop {
+            match self.begin(&account, namesakes).await {
+                // Another request or an application has been faster, or the existing stream is in use.
+                Err(error) if error == errors::STREAM_NAME_EXIST => {
+                    if attempts.next().is_none() {
+                        return Err(self.conflict(&account, namesakes).await);
+                    }
                 }
-            },
+                begun => break begun?,
+            }
+        };
+        let mut listed = saved.listed.clone();
+        listed.existed = stream.marker().is_none();
+        if !listed.existed {
+            await_open(&account, &stream).await?;
+        }
+        let progress = self.finish(&stream).await?;
+        if progress.state == FENCED {
+            return Err(conflict::in_the_way(self.tier.name(), &progress, namesakes));
+        }
+        // The head may have changed since the listing.
+        if let Some(own) = progress.folder.filter(|own| own.saved_ns != 0) {
+            (listed.saved_seq, listed.saved_time) = (own.saved_seq, GoTime(own.saved_ns));
+        }
+        listed.inherited = progress.is_inherited;
+        Ok(listed)
+    }
+
+    /// Finds or creates the stream that is, or will be, one of `namesakes`.
+    async fn begin<'s>(
+        self,
+        account: &Arc<JsAccount>,
+        namesakes: &'s [Saved],
+    ) -> Result<(ListedStream, &'s Saved), ApiError> {
+        let (tier, name) = (self.tier.name(), &namesakes[0].listed.stream);
+        let existing = match (StreamDirectory::of(account).get(name).ok(), namesakes) {
+            (Some(existing), _) => existing,
+            (None, [saved]) => return Ok((self.create(account, saved, None).await?, saved)),
             (None, _) => {
                 return Err(errors::stream_restore(format_args!(
                     "the tier has several streams named {name:?}; choose an id: {}",
@@ -194,29 +248,45 @@ impl Restore<'_> {
                 )));
             }
         };
-        let is_origin =
-            |saved: &&Saved| existing.marker() == Some(&marker(self.tier.name(), &saved.listed.id));
-        match namesakes.iter().find(is_origin) {
-            Some(saved) => await_open(&account, &existing)
-                .await
-                .map(|()| saved.listed.clone()),
-            None => self.complete_before(&existing, namesakes).await,
+        let is_origin = |saved: &&Saved| existing.marker() == Some(&marker(tier, &saved.listed.id));
+        if let Some(saved) = namesakes.iter().find(is_origin) {
+            return Ok((existing, saved));
+        }
+        let progress = existing.progress().await.ok_or_else(no_leader)?;
+        let found = self.complete_before(&existing, &progress, namesakes).await;
+        match (found, &conflict::lacking(tier, &progress, namesakes)[..]) {
+            (Err(error), [saved]) if error.err_code == errors::STREAM_NAME_EXIST.err_code => {
+                Ok((self.create(account, saved, Some(existing)).await?, *saved))
+            }
+            (found, _) => Ok((existing, found?)),
         }
     }
 
-    /// Waits until the account's mirrors and sources have reached the `restored` streams. An origin learns only then how far
-    /// they had copied, and must know that before its first publish.
-    async fn await_copies(self, restored: &[SavedStream]) {
-        let opened_at = Instant::now();
-        for origins in restored.chunk_by(|a, b| a.account == b.account) {
-            let Some(account) = self.jetstream.account(&origins[0].account) else {
-                continue;
-            };
-            let origins = origins.iter().map(|origin| origin.stream.as_str()).collect();
-            for copy in streams::copies_of(&account, &origins) {
-                while opened_at.elapsed() < COPIES_TIMEOUT && !copy.has_reached(&origins, opened_at).await {
-                    sleep(POLL_INTERVAL.1 / 10).await;
-                }
+    /// The error for a stream that does not give way to one of `namesakes`.
+    async fn conflict(self, account: &Arc<JsAccount>, namesakes: &[Saved]) -> ApiError {
+        let Ok(existing) = StreamDirectory::of(account).get(&namesakes[0].listed.stream) else {
+            return unavailable("the stream is being created or deleted".into());
+        };
+        let progress = existing.progress().await;
+        progress.map_or_else(no_leader, |progress| {
+            conflict::in_the_way(self.tier.name(), &progress, namesakes)
+        })
+    }
+
+    /// Returns the state of a complete stream, which first takes over its objects if the request confirms that.
+    async fn finish(self, stream: &ListedStream) -> Result<Progress, ApiError> {
+        let started_at = Instant::now();
+        loop {
+            let mut progress = stream.progress().await;
+            let must_take =
+                |progress: &Progress| self.takes_over && progress.is_inherited && progress.state != FENCED;
+            if progress.as_ref().is_some_and(must_take) {
+                progress = stream.act(TierAction::TakeOver).await;
+            }
+            match progress.filter(|progress| !must_take(progress)) {
+                Some(progress) => return Ok(progress),
+                None if started_at.elapsed() >= FAILURE_TIMEOUT => return Err(no_leader()),
+                None => sleep(POLL_INTERVAL.1).await,
             }
         }
     }
@@ -225,14 +295,13 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// 10058 if there is none, or if the request names the stream.
-    async fn complete_before(
+    async fn complete_before<'s>(
         self,
         existing: &ListedStream,
-        namesakes: &[Saved],
-    ) -> Result<SavedStream, ApiError> {
-        let (tier, progress) = (self.tier.name(), existing.progress().await);
-        let progress = progress.ok_or_else(|| unavailable("the stream exists, and has no leader".into()))?;
-        let mut related = Vec::new();
+        progress: &Progress,
+        namesakes: &'s [Saved],
+    ) -> Result<&'s Saved, ApiError> {
+        let (tier, mut related) = (self.tier.name(), Vec::new());
         for saved in namesakes {
             match saved.content(self.jetstream, self.tier, self.requester).await {
                 Ok(content) if content.state.created_ns == existing.created().0 => related.push(saved),
@@ -244,20 +313,18 @@ impl Restore<'_> {
                 Ok(_) | Err(_) => {}
             }
         }
-        if self.is_named || existing.marker().is_some() {
-            return Err(conflict::in_the_way(tier, &progress, namesakes));
+        if self.is_named && !self.takes_over || existing.marker().is_some() {
+            return Err(conflict::in_the_way(tier, progress, namesakes));
         }
-        let mut listed = conflict::complete_from(tier, &progress, namesakes, &related)?
-            .listed
-            .clone();
-        // The owner of a read-only tier may have saved more since.
-        if let Some(own) = progress.folder.filter(|own| own.is_read_only) {
-            (listed.saved_seq, listed.saved_time) = (own.saved_seq, GoTime(own.saved_ns));
-        }
-        Ok(listed)
+        conflict::complete_from(tier, progress, namesakes, &related)
     }
 
-    async fn create(self, account: &Arc<JsAccount>, saved: &Saved) -> Result<ListedStream, ApiError> {
+    async fn create(
+        self,
+        account: &Arc<JsAccount>,
+        saved: &Saved,
+        unused: Option<ListedStream>,
+    ) -> Result<ListedStream, ApiError> {
         let state = saved
             .content(self.jetstream, self.tier, self.requester)
             .await?
@@ -273,7 +340,13 @@ impl Restore<'_> {
         if let Some(name) = metadata.get_mut(TIER) {
             tier.clone_into(name);
         }
-        let create = streams::create(Arc::clone(account), config, tier.to_owned());
+        let create = streams::create(
+            Arc::clone(account),
+            config,
+            tier.to_owned(),
+            self.changes.clone(),
+            unused,
+        );
         account.run_in_api_task(create).await?
     }
 }
@@ -302,7 +375,7 @@ async fn await_open(account: &Arc<JsAccount>, restoring: &ListedStream) -> Resul
 /// Opens a stream if it is filled. Fails if the stream makes no progress.
 async fn advance(account: &Arc<JsAccount>, stream: &ListedStream) -> Result<(), ApiError> {
     let progress = stream.progress().await;
-    match progress.ok_or_else(|| unavailable("the stream has no leader".into()))? {
+    match progress.ok_or_else(no_leader)? {
         Progress { activity, .. } if activity == "opening" => {
             let open = streams::open(Arc::clone(account), stream.clone());
             account.run_in_api_task(open).await?

@@ -44,10 +44,11 @@ use machine::ConsumerParts;
 pub use machine::{Consumer, Names};
 pub(crate) use machine::{Holding, filter_set};
 use natterjack_jsapi::extensions::ConsumerSettings;
-use persistence::checkpoint::{decode_list, decode_tail, encode_list};
+pub(crate) use persistence::checkpoint::take_encoded;
+use persistence::checkpoint::{decode_state, encode_list};
 pub(crate) use persistence::delta::{decode_reset, reset as reset_change};
 pub use persistence::import_export::archived;
-pub(crate) use persistence::import_export::{DecodedConsumer, is_state_in_range};
+pub(crate) use persistence::import_export::{DecodedConsumer, archive_entries, is_state_in_range};
 pub use persistence::state::{SequencePair, State};
 pub(crate) use replication::applied::AppliedConsumers;
 pub use replication::handover::WaitingPulls;
@@ -287,10 +288,7 @@ impl Consumers {
 
     /// Adds a consumer without advancing the next id, since its id may predate a wraparound.
     fn load(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
-        let mut bytes = created.state.as_slice();
-        let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
-        let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
-        decode_tail(&mut bytes, &mut state);
+        let (state, last_list, replay_end) = decode_state(&created.state);
         let parts = ConsumerParts {
             id: created.id,
             name: created.name.clone(),

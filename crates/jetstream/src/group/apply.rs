@@ -268,6 +268,7 @@ impl StreamGroup {
                 Outcome::Consumer(id)
             }
             Command::Tier(entry) => self.apply_tier_entry(*entry),
+            Command::Restored(state) => self.adopt_saved(*state),
             Command::Skip { last, ts_ns } => {
                 self.stream.store.skip_to(Seq(last), ts_ns);
                 Outcome::Done
@@ -294,6 +295,9 @@ impl StreamGroup {
             .remove(Seq(seq), erase, &mut removed.listener(&self.consumers));
         if let Some(manifest) = self.stream.manifest.as_mut().filter(|_| erase) {
             std::sync::Arc::make_mut(manifest).erase(Seq(seq));
+        }
+        if erase {
+            self.forget_saved_id(Seq(seq));
         }
         self.notify_removed(removed, false, now, fx);
         Outcome::Done
@@ -362,6 +366,8 @@ impl StreamGroup {
 
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
         self.end_config_change(&config);
+        // In a cluster, a stream has no subjects while it is restored. One that is left unfinished may get them later.
+        self.unpacking.is_running &= self.replica.is_none() || config.subjects.is_empty();
         let (before, was_incoming) = (self.stream.config.retention, self.stream.is_incoming);
         let mut removed = self.new_removed();
         self.consumers.clamp_replicas(&config);

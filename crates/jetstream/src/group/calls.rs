@@ -204,7 +204,7 @@ impl StreamGroup {
 
     /// Runs due timers: redeliveries, heartbeats, expired messages, inactive consumers.
     pub fn on_tick(&mut self, now: Now, fx: &mut dyn Effects) {
-        if self.stream.is_incoming {
+        if self.stream.is_incoming || self.unpacking.is_running {
             return self.stream.dedup.expire(now.wall_ns);
         }
         if self.is_following() {
@@ -274,7 +274,7 @@ impl StreamGroup {
 
     /// When the next timer is due, monotonic.
     pub fn next_deadline_ns(&mut self, now: Now) -> Option<u64> {
-        if self.stream.is_incoming {
+        if self.stream.is_incoming || self.unpacking.is_running {
             return self.changes_due.filter(|_| self.in_flight.is_empty());
         }
         if self.is_following() {

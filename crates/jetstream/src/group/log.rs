@@ -123,6 +123,9 @@ impl StreamGroup {
                 },
             });
         }
+        if self.gap_before_batch().is_some() {
+            self.close_batch();
+        }
         // An ordered command depends on the messages before it. Wait for those, since the log might reject them and
         // accept the command.
         let is_command = |entry: &(EntryBody, Waiters)| matches!(entry.0, EntryBody::Command(_));

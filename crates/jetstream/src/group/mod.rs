@@ -22,7 +22,6 @@ mod admit;
 mod apply;
 mod backup;
 mod calls;
-mod checkpoint;
 mod fast;
 mod follower;
 mod groups;
@@ -32,6 +31,7 @@ mod readers;
 mod replica;
 mod rollback;
 mod settings;
+mod state;
 mod tier;
 mod unlogged;
 mod upstream;
@@ -54,7 +54,7 @@ use crate::stream::Stream;
 use crate::usage::Charge;
 pub use admit::{Admitted, Form, check_form};
 pub(crate) use admit::{check_consumer_count, check_work_queue_overlap, consumer_limits};
-pub use backup::{FillWait, pack_messages};
+pub use backup::{FillWait, pack_messages, read_saved_state};
 pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
 pub use tier::TierSignal;
 pub use views::ConsumerView;
@@ -202,6 +202,7 @@ pub struct StreamGroup {
     interest_proposals: usize,
     readers: readers::PendingReaders,
     tiering: Tiering,
+    unpacking: backup::Unpacking,
     /// For an incoming stream, the leading parts of the next message's payload.
     payload_parts: Vec<u8>,
     /// Replication state, if the stream has other replicas.
@@ -274,6 +275,7 @@ impl StreamGroup {
             interest_proposals: 0,
             readers: readers::PendingReaders::default(),
             tiering: Tiering::default(),
+            unpacking: backup::Unpacking::default(),
             payload_parts: Vec::new(),
             replica: None,
         }

@@ -187,6 +187,7 @@ impl StreamGroup {
         (self.removal_retry_due, self.changes_due) = (None, None);
         self.removals_done = self.removals;
         self.refusal = None;
+        self.unpacking.has_failed = true;
         self.last_awaited = natterjack_store::Seq::ZERO;
         self.stream.atomic_batches.clear();
         if !seeded::has("lost-ids-kept") {
@@ -270,7 +271,7 @@ impl StreamGroup {
     #[must_use]
     pub fn digest(&self) -> u64 {
         let state = self.stream.store.state();
-        let mut bytes = self.encode_state("");
+        let mut bytes = self.compared_state();
         for n in [
             state.msgs,
             state.bytes,

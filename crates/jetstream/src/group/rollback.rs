@@ -52,6 +52,7 @@ impl StreamGroup {
         why: &str,
         fx: &mut dyn Effects,
     ) -> Option<(Ticket, Outcome)> {
+        self.unpacking.has_failed = true;
         self.removals_done = self.removals_done.max(waiters.removals);
         for reply in waiters.ack_replies {
             match (Outgoing::parse_barrier(&reply), &self.replica) {

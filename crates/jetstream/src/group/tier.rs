@@ -9,19 +9,16 @@ use bytes::Bytes;
 use natterjack_jsapi::extensions::OFF;
 use natterjack_jsapi::extensions::tier::{TIER, offload_obstacle};
 use natterjack_jsapi::stream::{Compression, StreamConfig};
-use natterjack_jsapi::{ApiError, errors, headers, json};
+use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_store::{Message, MsgStore, NewRecord, Seq, flags};
 use natterjack_subject::FilterSet;
-use natterjack_tier::{
-    Applied, Change, Entry, Error, Manifest, Phase, Pinned, SavedConsumer, SourcePosition, StreamState,
-};
+use natterjack_tier::{Applied, Change, Entry, Error, Manifest, Phase, Pinned, SavedConsumer, StreamState};
+use prost::Message as _;
 
-use super::backup::GAP_RECORDS_MAX;
 use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::group::{Outcome, StreamGroup, Ticket};
-use crate::limits::UNAPPLIED_BYTES_MAX;
-use crate::source::Position;
+use crate::limits::{IN_FLIGHT_ENTRIES_MAX, UNAPPLIED_BYTES_MAX};
 use crate::stream::value;
 
 /// The tier task of a growing stream is woken after this many bytes.
@@ -32,8 +29,9 @@ const RANGES_MAX: usize = 10_000;
 const RANGE_SEQS_MAX: u64 = 1 << 24;
 /// Most damaged messages that are repaired from the bucket at a time.
 const DAMAGED_MAX: usize = 1 << 20;
-/// Most sequences that a restored stream skips for its mirrors and sources, so that no request can use them all up.
-const SKIPPED_MAX: u64 = 1 << 32;
+/// Longest gap between restored messages that is written as empty records. A longer one is cheaper as a command, although
+/// that waits for the entries before it.
+const HOLES_MAX: u64 = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Tiering {
@@ -42,9 +40,11 @@ pub(super) struct Tiering {
     applied: Applied,
     /// The value of `applied.entries` when the stream was last pinned.
     pinned_entries: u64,
+    pinned_id_bytes: u64,
     /// Damaged messages that the bucket is known not to repair.
     unrepairable: BTreeSet<Seq>,
-    pub(super) history: crate::history::History,
+    /// Erased messages whose ids may be in the duplicate window.
+    pub(super) erased: BTreeSet<Seq>,
 }
 
 impl Tiering {
@@ -92,28 +92,23 @@ impl StreamGroup {
         self.stream.update_usage();
     }
 
-    /// Returns the last restored sequence, if this stream was restored and has yet to reach `copied`, a copy's position.
-    pub(super) fn restored_before(&self, copied: u64) -> Option<u64> {
-        let restored = self.manifest()?.restored_seq?;
-        let last = self
-            .stream
-            .overlay
-            .last_seq
-            .max(self.stream.store.state().last_seq);
-        let config = self.stream.config();
-        let assigns_sequences = config.mirror.is_none() && !config.sealed && !self.stream.is_read_only;
-        (assigns_sequences && copied > last.0 && copied.saturating_sub(restored) <= SKIPPED_MAX)
-            .then_some(restored)
+    /// Makes the stream refuse messages on this server, or accept them again.
+    pub const fn set_closed(&mut self, is_closed: bool) {
+        self.stream.is_closed = is_closed;
     }
 
-    /// Continues a restored stream after `copied`, the position of a mirror or source that has messages from after the
-    /// recovery point. It would otherwise skip as many new ones. Returns the sequences that were assigned since the restore.
-    pub fn continue_after_copy(&mut self, copied: u64) -> Option<Range<u64>> {
-        let is_open = !self.is_following() && !self.stream.is_incoming;
-        let restored = self.restored_before(copied).filter(|_| is_open)?;
-        let assigned = Seq(restored).next().0..self.stream.overlay.last_seq.next().0;
-        self.skip_sequences(Seq(copied), self.stream.overlay.last_ts_ns);
-        Some(assigned)
+    /// Whether the stream is open, and has never had a message since it was created, or was recreated after a loss.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        let (state, config) = (self.stream.store.state(), self.stream.config());
+        let start = self
+            .gaps()
+            .last()
+            .map_or_else(|| config.first_seq.saturating_sub(1), |gap| gap.last_seq);
+        (state.msgs, state.last_ts_ns) == (0, 0)
+            && self.stream.overlay.last_seq.0 <= start
+            && !config.sealed
+            && !self.stream.is_incoming
     }
 
     /// The damaged messages that the bucket may have.
@@ -164,9 +159,9 @@ impl StreamGroup {
     }
 
     pub(super) fn apply_tier_entry(&mut self, entry: Entry) -> Outcome {
-        let sources = match &entry.change {
-            Some(Change::Restored(state)) => state.sources.clone(),
-            _ => Vec::new(),
+        let restored = match &entry.change {
+            Some(Change::Restored(state)) => Some(StreamState::clone(state)),
+            _ => None,
         };
         // A leader that was deposed while it read the head must not start again a restore that its successor has continued.
         let is_late = matches!(entry.change, Some(Change::Begin(_)))
@@ -175,8 +170,8 @@ impl StreamGroup {
         if is_late || !entry.apply(&mut self.stream.manifest) {
             return Outcome::Failed("the entry is void".into());
         }
-        for SourcePosition { key, seq, identity } in sources {
-            self.stream.origins.insert(key, Position { seq, identity });
+        if let Some(state) = restored {
+            self.adopt_saved(state);
         }
         self.follow_manifest();
         Outcome::Done
@@ -217,7 +212,7 @@ impl StreamGroup {
             .map_err(|error| Error::Other(error.description.into_owned()))?;
         match seq.0.saturating_sub(last.next().0) {
             0 => {}
-            1..=GAP_RECORDS_MAX if last > Seq::ZERO => {
+            1..=HOLES_MAX if last > Seq::ZERO => {
                 (last.next().0..seq.0).for_each(|hole| self.append_hole(Seq(hole), ts_ns))
             }
             _ => self.skip_sequences(seq.previous(), ts_ns),
@@ -277,6 +272,10 @@ impl natterjack_tier::Stream for StreamGroup {
         self.tiering.applied
     }
 
+    fn pinned_id_bytes(&self) -> u64 {
+        self.tiering.pinned_id_bytes
+    }
+
     fn leads(&self) -> bool {
         !self.is_following()
     }
@@ -298,25 +297,12 @@ impl natterjack_tier::Stream for StreamGroup {
 
     fn pin(&mut self, now: natterjack_tier::Now) -> Option<Pinned> {
         let manifest = Arc::clone(self.stream.manifest.as_ref().filter(|_| !self.is_following())?);
-        let (config, state) = (self.stream.config(), self.stream.store.state());
-        let consumers = self.consumers.stored(own_time(now)).into_iter();
-        let position = |(key, at): (&String, &Position)| SourcePosition {
-            key: key.clone(),
-            seq: at.seq,
-            identity: at.identity.clone(),
-        };
+        let saved = self.saved_state(true, manifest.offloads(), own_time(now));
         self.tiering.pinned_entries = self.tiering.applied.entries;
+        self.tiering.pinned_id_bytes = saved.ids.iter().map(|id| id.encoded_len() as u64).sum();
+        let config = self.stream.config();
         Some(Pinned {
-            state: StreamState {
-                config: json::to_vec(config),
-                created_ns: self.stream.created.0,
-                last_seq: state.last_seq.0,
-                last_ts_ns: state.last_ts_ns,
-                consumers: consumers
-                    .map(|(name, json)| SavedConsumer { name, json })
-                    .collect(),
-                sources: self.stream.origins.iter().map(position).collect(),
-            },
+            state: saved,
             manifest,
             applied: self.tiering.applied,
             time_ns: now.wall_ns,
@@ -357,10 +343,14 @@ impl natterjack_tier::Stream for StreamGroup {
         if self.is_following() || !self.stream.is_incoming || self.stream.overlay.last_seq != after {
             return Err(Error::Interrupted);
         }
-        let mut taken = 0_usize;
+        let (mut taken, mut checked) = (0_usize, None);
         for message in messages {
             // The sum is costly, and changes little within a batch.
-            if (taken == 0 || self.batch.len() <= 1) && self.unapplied_bytes() >= UNAPPLIED_BYTES_MAX / 2 {
+            let is_next_batch = checked.replace(self.closed.len()) != Some(self.closed.len());
+            if is_next_batch
+                && (self.closed.len() >= IN_FLIGHT_ENTRIES_MAX
+                    || self.unapplied_bytes() >= UNAPPLIED_BYTES_MAX / 2)
+            {
                 break;
             }
             self.append_saved(message)?;

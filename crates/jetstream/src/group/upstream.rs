@@ -37,7 +37,7 @@ impl StreamGroup {
         let Some(upstream) = self.stream.upstreams.iter().find(|u| u.key == key) else {
             return Next::Gone;
         };
-        if self.batch_is_full() || self.stream.config.sealed {
+        if self.batch_is_full() || self.stream.config.sealed || self.stream.is_closed {
             return Next::Wait(BUSY_RETRY_DELAY_NS);
         }
         let mut next = upstream.next_step(now);
@@ -88,7 +88,7 @@ impl StreamGroup {
     /// Stores a page of messages from the origin `key`.
     pub fn take_page(&mut self, key: &str, now: Now, page: &Page) {
         // A page may arrive after a step-down, or after the stream was sealed.
-        if self.is_following() || self.stream.config.sealed {
+        if self.is_following() || self.stream.config.sealed || self.stream.is_closed {
             return;
         }
         let Some(n) = self.stream.upstreams.iter().position(|u| u.key == key) else {
@@ -138,6 +138,9 @@ impl StreamGroup {
 
     /// The timestamp of the last restored message. Only restored messages are older than the stream's creation time.
     fn last_restored_ts_ns(&self) -> Option<i64> {
+        if self.history().restored_ts_ns > 0 {
+            return Some(self.history().restored_ts_ns);
+        }
         let store = &self.stream.store;
         let first_own = store.seq_at_time(self.stream.created.0);
         let last = store.last_matching(&FilterSet::all(), first_own.previous())?;
@@ -203,6 +206,10 @@ impl StreamGroup {
 
     /// Closes the open batch, so that the next message starts a new entry.
     pub(super) fn close_batch(&mut self) {
+        if let Some(gap) = self.gap_before_batch() {
+            self.closed
+                .push_back((EntryBody::Command(Note::Gap(gap).encode()), Waiters::default()));
+        }
         if !self.batch.is_empty() {
             let body = EntryBody::Messages(self.batch.finish());
             self.closed
@@ -296,12 +303,9 @@ impl StreamGroup {
     /// Reads a page of messages for a stream that copies this one. It ends before a message that is being fetched, so
     /// it may be empty although messages are pending.
     ///
-    /// Returns `None` if the copy must use a consumer instead: only that waits for the repair of damaged messages, and
-    /// reaches the leader of a restored stream that the copy is ahead of.
+    /// Returns `None` if the copy must use a consumer instead: only that waits for the repair of damaged messages.
     pub fn read_page(&mut self, request: &PageRequest) -> Option<Page> {
-        let is_ahead =
-            matches!(request.start, Start::Seq(seq) if self.restored_before(seq.saturating_sub(1)).is_some());
-        if is_ahead || check_complete(self.stream.config()).is_err() {
+        if check_complete(self.stream.config()).is_err() {
             return None;
         }
         let identity = self.identity_for(&request.identity);

@@ -66,16 +66,12 @@ impl Dedup {
 
     /// Records the applied message with `id`. An id may come again after the window.
     pub(crate) fn record_applied(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
-        self.expire_before(ts_ns);
         if let Some(in_flight) = &mut self.in_flight
             && in_flight.ids.get(id) == Some(&seq)
         {
             in_flight.ids.remove(id);
         }
-        if self.last.as_ref().is_none_or(|(_, last)| *last < seq) {
-            self.update_last(id, seq);
-        }
-        self.push(id, seq, ts_ns);
+        self.replace(id, seq, ts_ns);
     }
 
     /// Remembers `id`.
@@ -86,6 +82,30 @@ impl Dedup {
             Some(_) => {}
             None => self.push(id, seq, ts_ns),
         }
+    }
+
+    /// Adds the ids of applied messages that are not stored, in any order.
+    pub(crate) fn merge<'a>(&mut self, ids: impl Iterator<Item = (&'a [u8], Seq, i64)>) {
+        let known = std::mem::take(&mut self.ids);
+        let mut added: Vec<_> = ids.collect();
+        added.sort_by_key(|(_, seq, _)| *seq);
+        let mut added = added.into_iter().peekable();
+        for (id, seq, ts_ns) in known.iter() {
+            while let Some((id, seq, ts_ns)) = added.next_if(|(_, earlier, _)| *earlier < seq) {
+                self.replace(id, seq, ts_ns);
+            }
+            self.replace(id, seq, ts_ns);
+        }
+        added.for_each(|(id, seq, ts_ns)| self.replace(id, seq, ts_ns));
+    }
+
+    /// Adds `id` in place of its use before the window.
+    fn replace(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
+        self.expire_before(ts_ns);
+        if self.last.as_ref().is_none_or(|(_, last)| *last < seq) {
+            self.update_last(id, seq);
+        }
+        self.push(id, seq, ts_ns);
     }
 
     fn update_last(&mut self, id: &[u8], seq: Seq) {
@@ -165,6 +185,7 @@ impl Dedup {
     }
 
     /// Number of remembered ids.
+    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.ids.len()
     }

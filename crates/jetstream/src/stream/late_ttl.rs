@@ -44,6 +44,14 @@ impl LateTtls {
         self.resume(store);
     }
 
+    /// Finds such messages again, of which `last` was the last.
+    pub(crate) fn recover(&mut self, store: &dyn MsgStore, last: Seq) {
+        if last > Seq::ZERO {
+            self.search(store, last);
+            self.last = last;
+        }
+    }
+
     /// Continues an interrupted search, if there is one.
     pub(crate) fn resume(&mut self, store: &dyn MsgStore) {
         let Some((from, last)) = self.unsearched.take() else {

@@ -40,7 +40,7 @@ impl Stream {
         push_header(&mut block, headers::TTL, Nanos(ttl.0).to_string().as_bytes());
         push_header(&mut block, headers::ROLLUP, b"sub");
         block.extend_from_slice(b"\r\n");
-        let Ok(seq) = check_sequence(self.overlay.last_seq.next()) else {
+        let Ok(seq) = check_sequence(self.next_seq()) else {
             return false;
         };
         let ts_ns = now.wall_ns.max(self.overlay.last_ts_ns);

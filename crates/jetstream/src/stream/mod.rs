@@ -107,6 +107,9 @@ pub struct Stream {
     pub(crate) manifest: Option<std::sync::Arc<natterjack_tier::Manifest>>,
     /// Whether its tier is read-only.
     pub(crate) is_read_only: bool,
+    /// Whether this server stores no more messages in it, because it is about to be replaced, or saved for the last time.
+    pub(crate) is_closed: bool,
+    pub(crate) history: crate::history::History,
 }
 
 /// Parses a transform, which was checked with the configuration.
@@ -148,6 +151,8 @@ impl Stream {
             is_incoming: false,
             manifest: None,
             is_read_only: false,
+            is_closed: false,
+            history: crate::history::History::default(),
         };
         stream.derive(config);
         stream.reset_overlay();
@@ -239,10 +244,18 @@ impl Stream {
         header(message.headers(), natterjack_jsapi::headers::MSG_ID).map(Box::from)
     }
 
+    /// The sequence of the next message.
+    pub(crate) fn next_seq(&self) -> Seq {
+        self.overlay.last_seq.max(Seq(self.history.reserved_seq)).next()
+    }
+
     /// Checks that the stream takes publishes.
     pub(crate) fn check_writable(&self) -> Result<(), natterjack_jsapi::ApiError> {
         if self.config.sealed {
             return Err(natterjack_jsapi::errors::STREAM_SEALED);
+        }
+        if self.is_closed {
+            return Err(natterjack_jsapi::errors::CLUSTER_NOT_AVAIL);
         }
         if self.is_read_only {
             return Err(natterjack_jsapi::errors::stream_store_failed(

@@ -143,7 +143,7 @@ impl Stream {
         batch: &mut BatchBuilder,
         interest: bool,
     ) -> Verdict {
-        let seq = match check_sequence(self.overlay.last_seq.next()) {
+        let seq = match check_sequence(self.next_seq()) {
             Ok(seq) => seq,
             Err(error) => return Verdict::Refused(error),
         };

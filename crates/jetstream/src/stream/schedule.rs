@@ -41,6 +41,13 @@ impl Schedules {
         }
     }
 
+    /// Ends all schedules but those in `due_by_seq`, and sets when these are due.
+    pub(crate) fn keep_only(&mut self, due_by_seq: &BTreeMap<u64, i64>) {
+        self.by_subject
+            .retain(|_, (seq, at_ns)| due_by_seq.get(&seq.0).inspect(|due| *at_ns = **due).is_some());
+        self.rewind();
+    }
+
     /// Makes schedules due again whose message was not stored.
     pub(crate) fn rewind(&mut self) {
         let all = self.by_subject.iter();

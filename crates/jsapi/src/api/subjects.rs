@@ -146,6 +146,8 @@ pub enum ApiCall<'a> {
     },
     /// Lists the streams that a tier has saved.
     TierList,
+    /// Saves streams to their tier now.
+    TierSave,
     /// Restores streams from a tier.
     TierRestore,
 }
@@ -195,6 +197,7 @@ impl<'a> ApiCall<'a> {
             "STREAM" => Self::stream(tail),
             "CONSUMER" => Self::consumer(tail),
             "TIER" if tail == "LIST" => Some(Self::TierList),
+            "TIER" if tail == "SAVE" => Some(Self::TierSave),
             "TIER" if tail == "RESTORE" => Some(Self::TierRestore),
             "DIRECT" => {
                 let tail = tail.strip_prefix("GET.")?;
@@ -327,6 +330,7 @@ impl<'a> ApiCall<'a> {
             Self::StreamRedrive { stream, .. } => ("stream_redrive_response", Any, StreamLeader(stream)),
             Self::ConsumerUnblock { stream, .. } => ("consumer_unblock_response", Any, StreamLeader(stream)),
             Self::TierList => ("tier_list_response", Required, MetaLeader),
+            Self::TierSave => ("tier_save_response", Required, MetaLeader),
             Self::TierRestore => ("tier_restore_response", Required, MetaLeader),
         };
         CallSpec {
@@ -504,6 +508,7 @@ mod tests {
             ("CONSUMER.EXPLAIN.S.c", "consumer_info_response", Empty, leader),
             ("CONSUMER.UNBLOCK.S.c", "consumer_unblock_response", Any, leader),
             ("TIER.LIST", "tier_list_response", Required, meta),
+            ("TIER.SAVE", "tier_save_response", Required, meta),
             ("TIER.RESTORE", "tier_restore_response", Required, meta),
         ] {
             let expected = CallSpec {

@@ -1,4 +1,4 @@
-//! Tiered storage: the stream settings, and the requests `STREAM.TIER`, `TIER.LIST` and `TIER.RESTORE`.
+//! Tiered storage: the stream settings, and the requests `STREAM.TIER`, `TIER.LIST`, `TIER.SAVE` and `TIER.RESTORE`.
 //!
 //! The settings travel in the stream's `metadata`, so every client can set them.
 //!
@@ -23,7 +23,7 @@ use natterjack_text::units::{self, UnitError};
 use super::SettingError;
 use super::metadata::is_off;
 use super::reads::ReadMode;
-use crate::json::go_struct;
+use crate::json::{Decoding, GoJson, Json, go_struct};
 use crate::stream::{Retention, Storage, StreamConfig};
 use crate::{GoTime, Nanos};
 
@@ -43,6 +43,8 @@ pub const RESTORING: &str = "natterjack.restoring";
 pub const STREAM_TIER: &str = "STREAM.TIER";
 /// API call that takes a [`ListRequest`] and returns [`SavedStreams`].
 pub const TIER_LIST: &str = "TIER.LIST";
+/// API call that takes a [`SaveRequest`] and returns [`SavedStreams`].
+pub const TIER_SAVE: &str = "TIER.SAVE";
 /// API call that takes a [`RestoreRequest`] and returns [`SavedStreams`].
 pub const TIER_RESTORE: &str = "TIER.RESTORE";
 
@@ -277,6 +279,8 @@ go_struct! {
         remote_bytes: u64 => "remote_bytes", keep;
         /// Number of messages that `drop_lost` would delete.
         lost: u64 => "lost", omit;
+        /// Whether the stream keeps the objects that it was restored from, until [`RestoreRequest::take_over`].
+        inherited: bool => "inherited", omit;
         /// The setting `natterjack.local_age` in force.
         local_age_limit: Nanos => "local_age_limit", omit;
         /// The setting `natterjack.local_bytes` in force.
@@ -288,8 +292,49 @@ go_struct! {
     /// The body of `TIER.LIST`.
     #[non_exhaustive]
     pub struct ListRequest: "TierListRequest" {
+        /// The tier's name; empty for all tiers.
+        tier: String => "tier", keep;
+    }
+}
+
+go_struct! {
+    /// The body of `TIER.SAVE`.
+    #[non_exhaustive]
+    pub struct SaveRequest: "TierSaveRequest" {
         /// The tier's name.
         tier: String => "tier", keep;
+        /// Only the streams of this account.
+        account: String => "account", omit;
+        /// Only the stream of this name.
+        stream: String => "stream", omit;
+    }
+}
+
+/// The text of a JSON object with fields of a stream's configuration; empty for none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConfigChanges(pub String);
+
+impl GoJson for ConfigChanges {
+    const GO_TYPE: &'static str = "StreamConfig";
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(if self.0.is_empty() {
+            b"null"
+        } else {
+            self.0.as_bytes()
+        });
+    }
+
+    fn decode(&mut self, json: &Json<'_>, cx: &mut Decoding) {
+        match json {
+            Json::Null => {}
+            Json::Object(..) => self.0 = json.written().into_owned(),
+            other => cx.mismatch(other, Self::GO_TYPE),
+        }
     }
 }
 
@@ -305,6 +350,11 @@ go_struct! {
         stream: String => "stream", omit;
         /// Only the stream with this id, if several have the same name.
         id: String => "id", omit;
+        /// Replaces these fields of the saved configurations: the placement, the number of replicas, or limits.
+        config: ConfigChanges => "config", omit;
+        /// Confirms that the cluster which has saved the streams is gone for good, so that the objects with its offloaded
+        /// messages may be deleted. It also applies to the streams that are restored already.
+        take_over: bool => "take_over", omit;
     }
 }
 
@@ -322,11 +372,17 @@ go_struct! {
         saved_seq: u64 => "saved_seq", keep;
         /// When the stream had that state.
         saved_time: GoTime => "saved_time", keep;
+        /// Its tier, in a listing of all tiers.
+        tier: String => "tier", omit;
+        /// After a restore: whether the stream was complete before.
+        existed: bool => "existed", omit;
+        /// After a restore: [`TierStatus::inherited`].
+        inherited: bool => "inherited", omit;
     }
 }
 
 go_struct! {
-    /// The response to `TIER.LIST` and `TIER.RESTORE`.
+    /// The response to `TIER.LIST`, `TIER.SAVE` and `TIER.RESTORE`.
     #[non_exhaustive]
     pub struct SavedStreams: "SavedStreams" {
         /// The streams, by account and name.

@@ -197,6 +197,10 @@ async fn examine_stream(
     };
     let mut found: Vec<Finding> = damage.into_iter().map(on_this_server).collect();
     if stream.is_leader() {
+        let skipped = server
+            .jetstream()
+            .and_then(|jetstream| jetstream.why_not_saved(stream));
+        found.extend(skipped.map(|cause| rules::TIER_SKIPPED.because(cause).of(&subject)));
         found.extend(
             examine_led(node, stream)
                 .await

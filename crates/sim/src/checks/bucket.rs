@@ -53,7 +53,7 @@ impl Point {
         let store = group.store();
         let state = store.state();
         let live = live_seqs(store).collect();
-        let ids = Vec::from_iter(group.consumers().ids());
+        let ids = Vec::from_iter(group.consumers().list().map(|(_, id)| id));
         let position = |id| {
             let info = group.consumer_info(id, now)?;
             let position = Position {
@@ -395,6 +395,13 @@ impl SimBucket {
             return Err("which the head refers to".into());
         } else if saving.manifest.1.as_deref().is_some_and(lists) {
             return Err("which the stream's manifest has".into());
+        } else if saving
+            .manifest
+            .1
+            .as_ref()
+            .is_some_and(|manifest| manifest.is_inherited(object))
+        {
+            return Err("which the old cluster may still read".into());
         }
         let Some((piece, since)) = folder.unlisted.get(object) else {
             return Ok(());

@@ -391,6 +391,10 @@ impl Stream for Recorded<'_> {
         Stream::applied(&self.0.group)
     }
 
+    fn pinned_id_bytes(&self) -> u64 {
+        self.0.group.pinned_id_bytes()
+    }
+
     fn leads(&self) -> bool {
         self.0.group.leads()
     }

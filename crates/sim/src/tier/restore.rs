@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use natterjack_jetstream::Command;
 use natterjack_jsapi::extensions::incoming::{INCOMING, is_incoming};
 use natterjack_jsapi::extensions::tier::RESTORING;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::Seq;
-use natterjack_tier::Phase;
+use natterjack_tier::{Change, Entry, Phase};
 
 use super::healing::delete_remains;
 use super::{NAME, SimTier, configure};
@@ -94,9 +95,29 @@ async fn restore(old: &World, new: &World, spec: &Spec, pace: Pace) -> Option<()
         // A fenced stream never writes again, and simulating its cluster takes time.
         sleep(ms(random(500))).await;
         old.ids().into_iter().for_each(|id| old.stop(id, true));
+        await_check(new, || take_over(new, spec)).await;
     };
     let goes_on = load_and_heal(new, operator, FAULT_DURATION, pace);
     join(goes_on, old_ends).await.0
+}
+
+/// Confirms that the old cluster is gone, until that is applied.
+fn take_over(new: &World, spec: &Spec) -> CheckResult {
+    let is_done = new.with_leader(spec.id, |replica, _| {
+        let is_done = replica
+            .group
+            .manifest()
+            .is_none_or(|manifest| manifest.inherited_writer == 0);
+        if !is_done {
+            let change = Some(Change::TakeOver(true));
+            replica
+                .group
+                .propose(Command::Tier(Box::new(Entry { token: 0, change })), None);
+            replica.wake();
+        }
+        is_done
+    });
+    require(is_done == Some(true), "the takeover is not applied")
 }
 
 /// Looks the stream up in the bucket as `TIER.RESTORE` does. Returns its folder, and the configuration to create it with.
@@ -156,7 +177,7 @@ fn compare(new: &World, tier: &SimTier, spec: &Spec, folder: &str) -> CheckResul
     let (head, pin) = found.ok_or("the stream is restored without taking over its head")?;
     let (mut expected, checks) = (pin.0.clone(), new.checks());
     // The check of the head has shown that it lacks only messages that were erased while it was written.
-    let runs = head.live_runs();
+    let runs = head.restored_runs();
     let saved = |seq: &u64| {
         let is_live = runs.iter().any(|run| run.contains(&Seq(*seq)));
         let message = tier.message(&head.manifest, Seq(*seq)).filter(|_| is_live)?;

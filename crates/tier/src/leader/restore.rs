@@ -34,11 +34,11 @@ pub fn marker(tier: &str, id: &str) -> String {
 pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: bool) -> Result<(), Error> {
     let (id, tier_name) = marker.split_once('@').ok_or(Error::NoHead)?;
     let (tier, folder) = (host.tier(tier_name)?, names::folder(host.account(), name, id));
-    let (after, manifest, is_empty) = settled(host).await?;
+    let (after, manifest, stored) = settled(host).await?;
     let head = head::read_restorable(&*tier.bucket, &folder).await?;
     let mut content = host.compute(|| head.content(&tier.keys))?;
     let mut manifest = match manifest {
-        Some(manifest) if !is_empty && !tier.is_read_only => manifest,
+        Some(manifest) if stored > 0 && !tier.is_read_only => manifest,
         // The old cluster may still be saving, so the head is read again until it is taken over.
         _ => {
             commit(
@@ -63,22 +63,49 @@ pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: b
         }
         content = host.compute(|| head.content(&tier.keys))?;
     }
-    let last = fill(host, &tier, &manifest, &content.live_runs(), after, gives_up).await?;
+    let runs = host.compute(|| content.restored_runs());
+    let last = fill(host, &tier, &manifest, &runs, after, gives_up).await?;
+    let (stored_last, _, stored) = settled(host).await?;
     // If the log has refused the last messages, completing the stream would skip them.
-    if settled(host).await?.0 != last {
+    if stored_last != last {
         return Err(Error::Interrupted);
+    }
+    let missing = if gives_up {
+        0
+    } else {
+        count_missing(&content, &runs, stored)
+    };
+    host.shared().0.lock().lost = missing;
+    if missing > 0 {
+        return Err(Error::Other(format!(
+            "{missing} saved messages are in none of the stream's objects. Drop the lost messages to go on without them"
+        )));
     }
     complete(host, content.state).await
 }
 
-/// Waits until nothing is in flight. Returns the last sequence, the manifest, and whether the stream has no message.
-async fn settled(host: &impl Host) -> Result<(Seq, Option<Arc<Manifest>>, bool), Error> {
+/// The number of messages in `runs` that a stream with `stored` messages lacks, although they were saved. A message that was
+/// erased while the head was written is live in it, and in no piece.
+fn count_missing(content: &Content, runs: &[Range<Seq>], stored: u64) -> u64 {
+    let manifest = &content.manifest;
+    let may_lack_erased =
+        manifest.pieces.iter().any(|piece| piece.erased_at > 0) || manifest.tail_erased_at > 0;
+    let expected = count_within(runs, &(Seq::ZERO..Seq::LIMIT.next())).saturating_sub(content.state.damaged);
+    if may_lack_erased {
+        0
+    } else {
+        expected.saturating_sub(stored)
+    }
+}
+
+/// Waits until nothing is in flight. Returns the last sequence, the manifest, and the number of messages.
+async fn settled(host: &impl Host) -> Result<(Seq, Option<Arc<Manifest>>, u64), Error> {
     loop {
         let view = host.with(|stream, _| {
-            let is_empty = stream.store().state().msgs == 0;
+            let stored = stream.store().state().msgs;
             stream
                 .leads()
-                .then(|| Some((stream.settled_seq()?, stream.manifest().cloned(), is_empty)))
+                .then(|| Some((stream.settled_seq()?, stream.manifest().cloned(), stored)))
         });
         match view.await.flatten().ok_or(Error::Interrupted)? {
             Some(view) => return Ok(view),
@@ -96,6 +123,12 @@ fn adopted<B>(
     tier: &Tier<B>,
 ) -> Manifest {
     let mut manifest = content.manifest.clone();
+    if tier.is_read_only {
+        manifest.inherited_writer = 0;
+    } else if manifest.offloads() || content.state.has_offloaded {
+        // The other cluster may still run, and has no other copy of its offloaded messages.
+        manifest.inherited_writer = head.writer.number;
+    }
     if !manifest.offloads() {
         manifest.limits = Limits::default();
     }
@@ -193,11 +226,7 @@ async fn append(host: &impl Host, mut after: Seq, messages: Vec<Message>) -> Res
 }
 
 async fn complete(host: &impl Host, state: StreamState) -> Result<(), Error> {
-    let restored = StreamState {
-        last_seq: state.last_seq,
-        sources: state.sources.clone(),
-        ..StreamState::default()
-    };
+    let mut restored = Box::new(state.clone().into_entry(host.has_earlier_peers()));
     let state = Arc::new(state);
     loop {
         let state = Arc::clone(&state);
@@ -206,6 +235,7 @@ async fn complete(host: &impl Host, state: StreamState) -> Result<(), Error> {
             .await
             .ok_or(Error::Interrupted)??
         {
+            restored.restored_ns = host.now().wall_ns.max(1);
             return commit(host, 0, Change::Restored(restored)).await.map(drop);
         }
         host.sleep(POLL_INTERVAL).await;

@@ -227,12 +227,16 @@ impl Session {
             };
             delay.saturating_sub(Duration::from_nanos(age))
         };
-        let unlisted = manifest.garbage.iter().filter(|garbage| garbage.unlisted_ns != 0);
+        let held = host.shared().held_pieces();
+        let is_unused = |garbage: &&Garbage| garbage.unlisted_ns != 0 && !held.contains(&garbage.name);
+        let unlisted = manifest.garbage.iter().filter(is_unused);
         let due = unlisted.clone().filter(|garbage| wait(garbage).is_zero());
         let names: Vec<String> = due.take(NAMES_MAX).map(|garbage| garbage.name.clone()).collect();
         let next = unlisted.map(wait).min().unwrap_or(Duration::MAX);
         if !names.is_empty() {
-            delete_all(&*tier.bucket, &manifest.folder, &names).await?;
+            // Inherited pieces stay as orphans, which the sweep after a takeover finds.
+            let own = Vec::from_iter(names.iter().filter(|name| !manifest.is_inherited(name)).cloned());
+            delete_all(&*tier.bucket, &manifest.folder, &own).await?;
             self.commit(host, Change::Deleted(Names { names })).await?;
         } else if self.sweep_at_ns <= now.mono_ns {
             self.sweep(host, tier, manifest).await?;
@@ -259,6 +263,7 @@ impl Session {
         for garbage in &manifest.garbage {
             objects.remove(&garbage.name);
         }
+        objects.retain(|name| !manifest.is_inherited(name));
         // A later writer's objects belong to a cluster that has taken over.
         let is_orphan =
             |name: &String| names::parse_piece(name).is_some_and(|(.., writer)| writer <= self.writer.number);

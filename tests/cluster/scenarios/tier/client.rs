@@ -177,14 +177,23 @@ impl<'a> Application<'a> {
         }
     }
 
-    /// Stores a message for each of `numbers`, which must end up with the same range of sequences.
-    pub(super) async fn write(&self, numbers: RangeInclusive<u64>) -> Outcome {
+    /// Stores a message for each of `numbers`, which must end up with the same range of sequences. With `is_after_gap`, that
+    /// range must be far ahead instead.
+    pub(super) async fn write(&self, numbers: RangeInclusive<u64>, is_after_gap: bool) -> Outcome {
         let publishes = futures_util::stream::iter(numbers.clone()).map(Ok);
         publishes
             .try_for_each_concurrent(IN_FLIGHT, |number| self.publish(number))
             .await?;
+        let first = self
+            .ledger
+            .numbers
+            .borrow()
+            .range(numbers.start()..)
+            .next()
+            .map(|(seq, _)| *seq);
+        let gap = first.map_or(0, |first| first - numbers.start());
         match self.ledger.last_seq() {
-            last if last == *numbers.end() => Ok(()),
+            last if last == numbers.end() + gap && (gap > 0) == is_after_gap => Ok(()),
             last => Err(format!("the publishes {numbers:?} end at sequence {last}").into()),
         }
     }

@@ -143,7 +143,7 @@ async fn write_and_replay(
     let share = MESSAGES / WRITE_FAULTS.len() as u64;
     for (n, fault) in (0..).zip(WRITE_FAULTS) {
         ledger.progress.set(0);
-        let work = app.write(n * share + 1..=(n + 1) * share);
+        let work = app.write(n * share + 1..=(n + 1) * share, false);
         let (done, seconds) = timed(try_join(
             work,
             Box::pin(inject(cluster, bucket, &app, fault, share)),
@@ -224,7 +224,7 @@ async fn compare(cluster: &Cluster, ledger: &Ledger, lost: &Value) -> Outcome {
     app.replay(&mut app.reader().await?, 1..=MESSAGES).await?;
     app.check_keys().await?;
     app.consume_next().await?;
-    app.write(MESSAGES + 1..=MESSAGES + 100).await?;
+    app.write(MESSAGES + 1..=MESSAGES + 100, true).await?;
     settled(cluster, 3).await?;
     await_saved(&app.js).await
 }

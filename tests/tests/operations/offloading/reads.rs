@@ -202,6 +202,42 @@ async fn a_partly_restored_stream_denies_nothing() -> Outcome {
     stream.expect(1..=20).await
 }
 
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_backup_keeps_the_pieces_that_its_stream_drops() -> Outcome {
+    let bucket = Bucket::new()?;
+    let server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream.create_cold().await?;
+    // The packer buffers a block before it sends anything, so the messages must fill several and not compress.
+    for seq in 1..=60 {
+        let body = natterjack_tests::Noise::new(seq).bytes(100_000);
+        patient::publish(&stream.client, "s.1", &[], body.into()).await?;
+        if seq % 20 == 0 {
+            stream.until_offloaded(seq).await?;
+        }
+    }
+    let begun = natterjack_tests::Snapshot::begin(&stream.client, 4096).await?;
+    let (asked, pieces) = (begun.asked.clone(), bucket.pieces()?.len());
+    stream.api("STREAM.PURGE.S", json!({})).await?;
+    stream
+        .until("the purge", |status| {
+            status["pieces"] == 0 && status["unsaved_age"] == 0
+        })
+        .await?;
+    assert!(pieces >= 3 && bucket.pieces()?.len() == pieces);
+    let archive = begun.archive(&stream.client).await?;
+    eventually("the deletion of the pieces", LIMIT, || async {
+        Ok(bucket.pieces()?.is_empty().then_some(()))
+    })
+    .await?;
+    assert_eq!(stream.api("STREAM.TIER.S", json!(null)).await?["state"], "ok");
+    patient::delete(&stream.client, "S").await?;
+    let restored = natterjack_tests::restore(&stream.client, &asked, &archive).await?;
+    assert_eq!(restored["state"]["messages"], 60, "{restored}");
+    Ok(())
+}
+
 /// Whether a file below `folder` has `text`.
 fn has_text(folder: &std::path::Path, text: &str) -> Outcome<bool> {
     for entry in std::fs::read_dir(folder)? {

@@ -42,6 +42,7 @@ const UNLOGGED: &[&str] = &[
     "CONSUMER.LEADER.STEPDOWN",
     "META.LEADER.STEPDOWN",
     "TIER.LIST",
+    "TIER.SAVE",
 ];
 
 /// The wording of the usual calls: the call, what its names refer to, and what it does.

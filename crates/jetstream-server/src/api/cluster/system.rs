@@ -178,7 +178,7 @@ impl SystemApiTask {
             if !request.has_headers {
                 self.purge(request, name).await;
             }
-        } else if let Some(call @ (ApiCall::TierList | ApiCall::TierRestore)) =
+        } else if let Some(call @ (ApiCall::TierList | ApiCall::TierSave | ApiCall::TierRestore)) =
             ApiCall::parse(&request.suffix)
         {
             // A request on behalf of another account must not get the system account's rights.

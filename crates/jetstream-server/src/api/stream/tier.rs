@@ -1,11 +1,12 @@
-//! STREAM.TIER, TIER.LIST and TIER.RESTORE. They may wait for a bucket, so each is answered by a task of its own.
+//! STREAM.TIER and the TIER calls. They may wait for a bucket, so each is answered by a task of its own.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use natterjack_jsapi::extensions::tier::{
-    ListRequest, RestoreRequest, SavedStreams, TIER, TIER_LIST, TIER_RESTORE, TierRequest,
+    ListRequest, RestoreRequest, SaveRequest, SavedStream, SavedStreams, TIER, TIER_LIST, TIER_RESTORE,
+    TIER_SAVE, TierRequest,
 };
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::panics::catch_async;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::api::{ApiTask, Request, audit, report_panic};
 use crate::directory::Action;
 use crate::stream::Stream;
-use crate::tier::{listing, restore};
+use crate::tier::{listing, restore, save};
 use crate::{JetStream, JsAccount};
 
 /// The response to a request, as JSON, once it is known.
@@ -50,7 +51,26 @@ impl JsAccount {
     }
 }
 
-/// Admits TIER.LIST or TIER.RESTORE from `account`, or else from the system account.
+enum Params {
+    List(ListRequest),
+    Save(SaveRequest),
+    Restore(RestoreRequest),
+}
+
+/// The streams in all tiers that `account`, or else the system account, may use.
+async fn list_all(jetstream: &JetStream, account: Option<&str>) -> Result<Vec<SavedStream>, ApiError> {
+    let (mut tiers, mut all) = (jetstream.tiers.all(), Vec::new());
+    tiers.retain(|tier| account.is_none_or(|account| tier.options().admits(account)));
+    for tier in tiers {
+        for mut saved in listing::list(jetstream, account, tier.name()).await? {
+            tier.name().clone_into(&mut saved.tier);
+            all.push(saved);
+        }
+    }
+    Ok(all)
+}
+
+/// Admits a TIER call from `account`, or else from the system account.
 pub(in crate::api) fn tier_call(
     jetstream: &Arc<JetStream>,
     account: Option<&str>,
@@ -59,20 +79,24 @@ pub(in crate::api) fn tier_call(
 ) -> Result<Response, ApiError> {
     let kind = call.response();
     // Always strict: a misspelt field would restore every stream.
-    let (call, params) = if *call == ApiCall::TierList {
-        let mut params = RestoreRequest::default();
-        params.tier = request.parse::<ListRequest>("TierListRequest", true)?.tier;
-        (TIER_LIST, params)
-    } else {
-        (TIER_RESTORE, request.parse("TierRestoreRequest", true)?)
+    let (call, params) = match call {
+        ApiCall::TierList => (TIER_LIST, Params::List(request.parse("TierListRequest", true)?)),
+        ApiCall::TierSave => (TIER_SAVE, Params::Save(request.parse("TierSaveRequest", true)?)),
+        _ => (
+            TIER_RESTORE,
+            Params::Restore(request.parse("TierRestoreRequest", true)?),
+        ),
     };
     let permit = jetstream.tier_requests.admit(account, call)?;
     let (jetstream, account) = (Arc::clone(jetstream), account.map(str::to_owned));
     let work = async move {
         let (_permit, mut saved) = (permit, SavedStreams::default());
-        saved.streams = match call {
-            TIER_LIST => listing::list(&jetstream, account.as_deref(), &params.tier).await?,
-            _ => restore::run(&jetstream, account.as_deref(), &params).await?,
+        let account = account.as_deref();
+        saved.streams = match params {
+            Params::List(params) if params.tier.is_empty() => list_all(&jetstream, account).await?,
+            Params::List(params) => listing::list(&jetstream, account, &params.tier).await?,
+            Params::Save(params) => save::run(&jetstream, account, &params).await?,
+            Params::Restore(params) => restore::run(&jetstream, account, &params).await?,
         };
         let mut out = Vec::new();
         response::record(&mut out, kind, &saved);

@@ -11,6 +11,7 @@ use natterjack_stream_task::Job;
 
 use super::Reply;
 use crate::backup::Packing;
+use crate::backup::cold::PinnedPieces;
 use crate::migration::StoredStream;
 use crate::stream::host::ServerHost;
 use crate::stream::task::StreamTask;
@@ -25,6 +26,10 @@ pub(crate) enum ArchiveRequest {
     },
     /// Stores messages until the current batch is full, and replies with the others.
     Append(Vec<Entry>, Reply<Result<Vec<Entry>, ApiError>>),
+    /// Stores the state that an archive has besides its messages and consumers.
+    RestoreState(Box<natterjack_tier::StreamState>, Reply<()>),
+    /// Replies whether the log has taken all entries of the restore.
+    CheckRestore(Reply<Result<(), ApiError>>),
     /// Sets the last sequence, and stores the consumers of an archive.
     FinishRestore {
         last_seq: u64,
@@ -62,10 +67,21 @@ impl Job<ServerHost> for ArchiveRequest {
                 reply,
             } => {
                 let mut packer = Packer::default();
-                let (state, snapshot) = group.pack_head(&mut packer, with_consumers, time::now());
+                let (state, mut snapshot) = group.pack_head(&mut packer, with_consumers, time::now());
+                if let Some(pieces) = PinnedPieces::of(cx) {
+                    snapshot.set_cold_source(pieces);
+                }
                 reply.send((Packing { packer, snapshot }, state));
             }
             Self::Append(messages, reply) => reply.send(append(group, messages)),
+            Self::RestoreState(state, reply) => {
+                let jetstream = cx.outbox.host.jetstream();
+                let is_partial =
+                    jetstream.is_some_and(|jetstream| jetstream.host.restores_partly(&cx.stream));
+                group.unpack_state(*state, is_partial);
+                reply.done();
+            }
+            Self::CheckRestore(reply) => reply.send(group.check_unpacked()),
             Self::FinishRestore {
                 last_seq,
                 consumers,

@@ -4,17 +4,21 @@
 use natterjack_jsapi::extensions::tier::FENCED;
 use natterjack_jsapi::{ApiError, errors};
 
-use super::streams::Progress;
 use super::{Saved, list_ids};
+use crate::tier::progress::Progress;
+
+/// Those of `wanted` that are not the stream with `progress`, or are ahead of it.
+pub(super) fn lacking<'s>(tier: &str, progress: &Progress, wanted: &'s [Saved]) -> Vec<&'s Saved> {
+    let is_own = |saved: &Saved| progress.folder.as_ref().is_some_and(|own| own.is(tier, saved));
+    let is_lacking = |saved: &&Saved| !is_own(saved) || is_stale(progress, saved);
+    wanted.iter().filter(is_lacking).collect()
+}
 
 /// Error 10058 for a stream with `progress`, which is in the way of restoring one of `wanted`.
 pub(super) fn in_the_way(tier: &str, progress: &Progress, wanted: &[Saved]) -> ApiError {
     let own = progress.folder.as_ref();
     let is_own = |saved: &Saved| own.is_some_and(|own| own.is(tier, saved));
-    let lacking: Vec<&Saved> = wanted
-        .iter()
-        .filter(|saved| !is_own(saved) || is_stale(progress, saved))
-        .collect();
+    let lacking = lacking(tier, progress, wanted);
     let name = wanted.first().map_or("", |saved| &saved.listed.stream);
     let here = own.map_or_else(String::new, |own| format!(" with the id {}", own.id));
     let text = match lacking[..] {

@@ -1,92 +1,20 @@
 //! Creates, watches and opens the streams of a restore.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
-use natterjack_cluster::assignment::servers_of;
 use natterjack_jetstream::stream::check_restore;
-use natterjack_jsapi::extensions::incoming::{self, INCOMING};
-use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TIER};
-use natterjack_jsapi::stream::{Discard, StreamConfig, StreamInfo};
-use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_jsapi::extensions::incoming::INCOMING;
+use natterjack_jsapi::extensions::tier::{RESTORING, TIER};
+use natterjack_jsapi::stream::{Discard, StreamConfig};
+use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::spawn::run_blocking;
-use serde::{Deserialize, Serialize};
 
-use crate::directory::{Action, AssignedStream, ListedStream, Near, StreamDirectory};
+use super::changes::Changes;
+use crate::directory::{Action, AssignedStream, Committed, ListedStream, Near, StreamDirectory};
 use crate::meta::StreamChange;
-use crate::meta::requests::TierProgress;
-use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
-use crate::stream::Stream;
-use crate::stream::requests::Query;
-use crate::tier::listing::Saved;
-use crate::tier::peers::ask_each;
+use crate::tier::progress::TierAction;
 use crate::{JetStream, JsAccount};
-
-/// The fields of a leader's `TierStatus` that a restore follows.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Progress {
-    pub(super) state: String,
-    pub(super) activity: String,
-    pub(super) error: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) folder: Option<Folder>,
-    /// False from an earlier version, which omits `folder`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) tells_folder: bool,
-}
-
-/// A stream's folder in its tier.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Folder {
-    tier: String,
-    pub(super) id: String,
-    /// The tokens of the stream's writers.
-    pub(super) writers: Vec<u64>,
-    pub(super) is_restored: bool,
-    pub(super) is_read_only: bool,
-    pub(super) saved_seq: u64,
-    pub(super) saved_ns: i64,
-}
-
-impl Folder {
-    pub(super) fn is(&self, tier: &str, saved: &Saved) -> bool {
-        self.tier == tier && self.id == saved.listed.id
-    }
-}
-
-async fn progress_of(jetstream: &JetStream, stream: &Stream) -> Option<Progress> {
-    let mut status = stream.tier_status(false).await?;
-    // A stream from a read-only tier is fenced from the start, and is filled nevertheless.
-    let tier = jetstream.tiers.get(&status.tier);
-    let is_read_only = tier.is_some_and(|tier| tier.options().read_only);
-    if status.state == FENCED && status.lost == 0 && is_read_only {
-        OK.clone_into(&mut status.state);
-    }
-    let folder = stream.manifest().map(|manifest| Folder {
-        tier: manifest.tier.clone(),
-        id: manifest.id().to_owned(),
-        writers: manifest.writers.iter().map(|writer| writer.token).collect(),
-        is_restored: manifest.restored_seq.is_some(),
-        is_read_only,
-        saved_seq: manifest.saved.seq,
-        saved_ns: manifest.saved.time_ns,
-    });
-    Some(Progress {
-        folder,
-        tells_folder: true,
-        state: status.state,
-        activity: status.activity,
-        error: status.error,
-    })
-}
-
-/// Handles [`TierProgress`].
-pub(crate) async fn led_progress(jetstream: &JetStream, node: &ClusterNode, group: u64) -> Option<Progress> {
-    let replica = node.local_replicas.get(group).filter(OpenReplica::leads)?;
-    progress_of(jetstream, &replica.stream).await
-}
 
 pub(super) fn all_restoring(jetstream: &JetStream) -> Vec<(Arc<JsAccount>, ListedStream)> {
     let mut found = Vec::new();
@@ -95,16 +23,6 @@ pub(super) fn all_restoring(jetstream: &JetStream) -> Vec<(Arc<JsAccount>, Liste
         found.extend(streams.into_iter().map(|stream| (Arc::clone(&account), stream)));
     }
     found
-}
-
-/// The open streams of `account` that mirror or source one of its `origins`.
-pub(super) fn copies_of(account: &Arc<JsAccount>, origins: &BTreeSet<&str>) -> Vec<ListedStream> {
-    StreamDirectory::of(account).list(|config| {
-        let mut sources = config.mirror.iter().chain(&config.sources);
-        !incoming::is_incoming(config)
-            && !config.sealed
-            && sources.any(|source| source.external.is_none() && origins.contains(source.name.as_str()))
-    })
 }
 
 /// The stream's info as JSON, once its leader has applied the current config.
@@ -116,39 +34,9 @@ async fn leaders_info(stream: &AssignedStream) -> Result<String, ApiError> {
 }
 
 impl ListedStream {
-    async fn info(&self) -> Option<StreamInfo> {
-        match self {
-            Self::Local { stream, .. } => stream.ask(Query::Info).await,
-            Self::Assigned(stream) => json::from_slice(leaders_info(stream).await.ok()?.as_bytes()).ok(),
-        }
-    }
-
-    /// Whether this stream has had an answer from each of its origins among `origins`, after the time `since`.
-    pub(super) async fn has_reached(&self, origins: &BTreeSet<&str>, since: Instant) -> bool {
-        let recent = 0..i64::try_from(since.elapsed().as_nanos()).unwrap_or(i64::MAX);
-        self.info().await.is_some_and(|info| {
-            let sources = info.mirror.iter().chain(&info.sources);
-            let mut own =
-                sources.filter(|source| source.external.is_none() && origins.contains(source.name.as_str()));
-            own.all(|source| recent.contains(&source.active.0))
-        })
-    }
-
     /// Names the saved stream, while it is being restored.
     pub(super) fn marker(&self) -> Option<&str> {
         self.config().metadata.get(RESTORING).map(String::as_str)
-    }
-
-    /// Returns `None` if the stream has no leader.
-    pub(super) async fn progress(&self) -> Option<Progress> {
-        match self {
-            Self::Local { account, stream, .. } => progress_of(&account.jetstream, stream).await,
-            Self::Assigned(AssignedStream { node, assigned }) => {
-                let (node, group) = (&**node, assigned.group);
-                let replies = ask_each(node, &servers_of(node, assigned), &TierProgress { group }).await;
-                replies.into_iter().flatten().next()
-            }
-        }
     }
 
     /// Waits until the stream's leader has applied this config.
@@ -178,8 +66,8 @@ fn replicas_max(node: &ClusterNode, config: &StreamConfig) -> i64 {
     i64::try_from(members.len()).unwrap_or(i64::MAX).max(1)
 }
 
-/// Runs the checks of a new stream. Their corrections are dropped, since `config` has had them.
-fn check(account: &Arc<JsAccount>, config: &StreamConfig, tier: &str) -> Result<(), ApiError> {
+/// Runs the checks of a new stream, and returns `config` with their corrections.
+fn check(account: &Arc<JsAccount>, config: &StreamConfig, tier: &str) -> Result<StreamConfig, ApiError> {
     let mut checked = config.clone();
     checked.metadata.remove(RESTORING);
     checked.metadata.insert(TIER.into(), tier.into());
@@ -192,23 +80,75 @@ fn check(account: &Arc<JsAccount>, config: &StreamConfig, tier: &str) -> Result<
         return Err(errors::STREAM_NAME_EXIST);
     }
     let has_room = |config: &StreamConfig| StreamDirectory::of(account).check_room(config);
-    check_restore(&config.name, &checked, &configs.context(false), has_room).map(drop)
+    check_restore(&config.name, &checked, &configs.context(false), has_room)
 }
 
-/// Creates the incoming stream `config`, which is restored from `tier`. Must run in the account's API task.
+/// Deletes the stream `unused`, unless it has changed or has had a message. It refuses messages from that check on.
+async fn delete_unused(account: &Arc<JsAccount>, unused: &ListedStream) -> Result<(), ApiError> {
+    let (directory, name) = (StreamDirectory::of(account), &unused.config().name);
+    let is_same = directory
+        .get(name)
+        .is_ok_and(|current| current.is_same_version(unused));
+    let is_closed =
+        is_same && (unused.act(TierAction::CloseIfUnused).await).is_some_and(|progress| progress.is_done);
+    if !is_closed {
+        return Err(errors::STREAM_NAME_EXIST);
+    }
+    if let Committed::Meta { stream, .. } = directory.delete(name).await?.wait().await? {
+        stream.await_deleted().await?;
+    }
+    tracing::warn!(
+        "Stream '{} > {name}' has never had a message, and is replaced with its consumers by the saved one",
+        account.account.name
+    );
+    account.announce_stream(name, Action::Delete);
+    Ok(())
+}
+
+/// Adds the way out to an `error` that other settings may avoid.
+fn with_remedy(mut error: ApiError) -> ApiError {
+    let codes = [
+        errors::cluster_no_peers("").err_code,
+        errors::STORAGE_RESOURCES_EXCEEDED.err_code,
+    ];
+    if codes.contains(&error.err_code) {
+        error.description = format!(
+            "{}. A restore can change --cluster, --tag, --replicas and --max-bytes",
+            error.description
+        )
+        .into();
+    }
+    error
+}
+
+/// Creates the incoming stream `config` with `changes`, which is restored from `tier`, in place of `unused`. Must run in the
+/// account's API task.
 pub(super) async fn create(
     account: Arc<JsAccount>,
-    mut config: StreamConfig,
+    config: StreamConfig,
     tier: String,
+    changes: Changes,
+    unused: Option<ListedStream>,
 ) -> Result<ListedStream, ApiError> {
+    let mut config = changes.apply(&config)?;
     let (node, name) = (account.jetstream.cluster_node(), config.name.clone());
-    let replicas = node.map_or(1, |node| replicas_max(node, &config));
     let saved_replicas = config.num_replicas;
+    let replicas = match node {
+        _ if changes.sets_replicas() => saved_replicas,
+        Some(node) => replicas_max(node, &config),
+        None => 1,
+    };
     config.num_replicas = saved_replicas.min(replicas);
-    run_blocking(true, || check(&account, &config, &tier))?;
+    if let Some(unused) = unused {
+        delete_unused(&account, &unused).await?;
+    }
+    let checked = run_blocking(true, || check(&account, &config, &tier)).map_err(with_remedy)?;
+    // The saved fields have had their corrections.
+    let config = changes.corrected(&config, &checked)?;
     let account_name = &account.account.name;
     let directory = StreamDirectory::of(&account);
-    directory.create(config, Near::default()).await?.wait().await?;
+    let created = directory.create(config, Near::default()).await;
+    created.map_err(with_remedy)?.wait().await?;
     tracing::info!("Restoring stream '{account_name} > {name}' from tier {tier:?}");
     if replicas < saved_replicas {
         tracing::warn!(

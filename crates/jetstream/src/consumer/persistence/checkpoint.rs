@@ -7,7 +7,7 @@ use natterjack_store::MsgStore;
 use crate::clock::Now;
 use crate::codec::{put, put_bytes, take, take_bytes, take_text};
 use crate::consumer::start::LastPerSubject;
-use crate::consumer::{Consumers, Created, Owner, State};
+use crate::consumer::{Consumer, Consumers, Created, Owner, State};
 
 /// Precedes the extras of a consumer, where an earlier format has a number of skipped messages.
 const EXTRAS: u64 = u64::MAX;
@@ -34,7 +34,7 @@ impl CheckpointEntry<'_> {
 }
 
 /// Encodes [`Created::state`].
-fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> Vec<u8> {
+pub(super) fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> Vec<u8> {
     let mut out = Vec::new();
     state.encode(&mut out);
     encode_list(last_list, replay_end, &mut out);
@@ -97,6 +97,29 @@ pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
     })
 }
 
+/// Splits off what [`Consumers::encode`] wrote, without decoding it.
+pub(crate) fn take_encoded<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (all, _next_id) = (*bytes, take(bytes)?);
+    for _ in 0..take(bytes)? {
+        let _fields = (
+            take(bytes)?,
+            take_bytes(bytes)?,
+            take_bytes(bytes)?,
+            take(bytes)?,
+            take_bytes(bytes)?,
+        );
+    }
+    all.get(..all.len().checked_sub(bytes.len())?)
+}
+
+/// Reads what [`encode_state`] wrote.
+pub(crate) fn decode_state(mut bytes: &[u8]) -> (State, LastPerSubject, u64) {
+    let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
+    let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
+    decode_tail(&mut bytes, &mut state);
+    (state, last_list, replay_end)
+}
+
 impl Consumers {
     /// Marks an unlogged consumer as logged, and returns its current state for the log entry.
     pub(crate) fn start_logging(&mut self, id: u32) -> Option<Created> {
@@ -113,14 +136,14 @@ impl Consumers {
 
     /// Appends all logged consumers for a checkpoint.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_where(out, |consumer| !consumer.is_unlogged);
+    }
+
+    pub(crate) fn encode_where(&self, out: &mut Vec<u8>, is_wanted: impl Fn(&Consumer) -> bool) {
         put(out, u64::from(self.next_id.0));
-        let logged = || {
-            self.ids()
-                .filter_map(|id| self.get(id))
-                .filter(|c| !c.is_unlogged)
-        };
-        put(out, logged().count() as u64);
-        for consumer in logged() {
+        let wanted = || self.ids().filter_map(|id| self.get(id)).filter(|c| is_wanted(c));
+        put(out, wanted().count() as u64);
+        for consumer in wanted() {
             let entry = CheckpointEntry {
                 id: consumer.id,
                 name: &consumer.name,

@@ -8,10 +8,11 @@ use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
 use natterjack_store::Seq;
 
-use super::checkpoint::{decode_tail, encode_list, encode_tail};
+use super::checkpoint::{self, decode_list, decode_tail, encode_list, encode_tail, take_created};
 use super::pending::Pending;
 use super::state::{SequencePair, State};
 use crate::clock::Now;
+use crate::codec::{put, take};
 use crate::consumer::machine::ack_wait_ns;
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Consumers, Created, Owner};
@@ -87,8 +88,9 @@ fn from_file(file: &ConsumerState, config: &ConsumerConfig) -> State {
     state
 }
 
-/// Field of an archived consumer that nats-server ignores.
+/// Fields of an archived consumer that nats-server ignores.
 const EXACT_STATE: &str = "natterjack_state";
+const START: &str = "natterjack_start";
 
 /// A consumer in an archive.
 #[derive(Debug, Default)]
@@ -99,6 +101,39 @@ struct ArchivedConsumer {
     timestamps: Vec<(u64, i64)>,
     /// The exact state of a consumer that holds messages back, as in a checkpoint.
     exact: Base64,
+    /// An encoded [`Start`].
+    start: Base64,
+}
+
+/// What a consumer keeps from its creation.
+#[derive(Debug)]
+struct Start {
+    created: GoTime,
+    last_list: LastPerSubject,
+    replay_end: u64,
+}
+
+impl Start {
+    fn encode(&self) -> Base64 {
+        let mut out = Vec::new();
+        put(&mut out, self.created.0.cast_unsigned());
+        encode_list(&self.last_list, self.replay_end, &mut out);
+        Base64(out)
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let created = GoTime(take(&mut bytes)?.cast_signed());
+        let (last_list, replay_end) = decode_list(&mut bytes)?;
+        let LastPerSubject { seqs, resume } = &last_list;
+        let is_valid = *resume <= Seq::LIMIT.next().0
+            && std::iter::chain([&0], seqs).is_sorted_by(|a, b| a < b)
+            && seqs.back().is_none_or(|last| last < resume);
+        is_valid.then_some(Self {
+            created,
+            last_list,
+            replay_end,
+        })
+    }
 }
 
 impl GoFields for ArchivedConsumer {
@@ -114,6 +149,7 @@ impl GoFields for ArchivedConsumer {
                 self.timestamps = decode_timestamps(json);
             }
             EXACT_STATE => self.exact.decode(json, cx),
+            START => self.start.decode(json, cx),
             _ => return false,
         }
         true
@@ -216,7 +252,7 @@ fn decode_state(json: &Json<'_>) -> Option<State> {
 }
 
 /// Encodes a consumer as an archive entry.
-fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
+fn encode(state: &State, config: &ConsumerConfig, start: Option<&Start>, now: Now) -> Vec<u8> {
     let mut out = Vec::new();
     let mut object = ObjectWriter::new(&mut out);
     object.raw("config", &json::to_vec(config));
@@ -228,6 +264,9 @@ fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
         state.encode(&mut exact);
         encode_tail(state, &mut exact);
         object.field(EXACT_STATE, &Base64(exact));
+    }
+    if let Some(start) = start {
+        object.field(START, &start.encode());
     }
     object.end();
     out
@@ -277,6 +316,8 @@ fn decode_exact(mut bytes: &[u8]) -> Option<State> {
 pub(crate) struct DecodedConsumer {
     pub(crate) config: ConsumerConfig,
     state: State,
+    /// `None` from nats-server, or an earlier version.
+    start: Option<Start>,
 }
 
 impl DecodedConsumer {
@@ -286,6 +327,7 @@ impl DecodedConsumer {
             state,
             timestamps,
             exact,
+            start,
         } = json::from_slice(text).ok()?;
         let mut state = state?;
         for (sseq, ts_ns) in timestamps {
@@ -294,67 +336,93 @@ impl DecodedConsumer {
         if !exact.0.is_empty() {
             state = decode_exact(&exact.0)?;
         }
-        is_in_range(&state).then_some(Self { config, state })
+        let start = match &start.0[..] {
+            [] => None,
+            bytes => Some(Start::decode(bytes)?),
+        };
+        is_in_range(&state).then_some(Self { config, state, start })
     }
 
     pub(crate) fn write(&self, now: Now) -> Vec<u8> {
-        encode(&self.state, &self.config, now)
+        encode(&self.state, &self.config, self.start.as_ref(), now)
     }
 }
 
 /// The archive entry of the consumer `meta` with `state`.
 #[must_use]
 pub fn archived(meta: &ConsumerMeta, state: &ConsumerState, now: Now) -> Vec<u8> {
-    encode(&from_file(state, &meta.config), &meta.config, now)
+    encode(&from_file(state, &meta.config), &meta.config, None, now)
+}
+
+/// The name and archive entry of each consumer in `encoded`, which is what [`Consumers::encode`] writes.
+pub(crate) fn archive_entries(mut encoded: &[u8], now: Now) -> impl Iterator<Item = (String, Vec<u8>)> {
+    let (_next_id, _count) = (take(&mut encoded), take(&mut encoded));
+    std::iter::from_fn(move || {
+        let Created {
+            id: _,
+            name,
+            config,
+            created,
+            state,
+        } = take_created(&mut encoded)?;
+        let (state, last_list, replay_end) = checkpoint::decode_state(&state);
+        let start = Start {
+            created,
+            last_list,
+            replay_end,
+        };
+        Some((name, encode(&state, &config, Some(&start), now)))
+    })
 }
 
 impl Consumers {
     /// Returns each consumer's name and archive entry.
-    #[must_use]
-    pub fn stored(&self, now: Now) -> Vec<(String, Vec<u8>)> {
-        let consumers = self.ids().filter_map(|id| self.get(id));
-        let entry = |consumer: &crate::consumer::Consumer| {
-            (
-                consumer.name.clone(),
-                encode(&consumer.state, &consumer.config, now),
-            )
-        };
-        consumers.map(entry).collect()
+    #[cfg(test)]
+    pub(crate) fn stored(&self, now: Now) -> Vec<(String, Vec<u8>)> {
+        let mut encoded = Vec::new();
+        self.encode_where(&mut encoded, |_| true);
+        archive_entries(&encoded, now).collect()
     }
 
     /// Decodes a consumer from an archive entry. `last` is the stream's last sequence.
     pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
-        let DecodedConsumer { config, state } = DecodedConsumer::read(text)?;
+        let DecodedConsumer { config, state, start } = DecodedConsumer::read(text)?;
         let meta = ConsumerMeta {
-            created: GoTime(now.wall_ns),
+            created: start.as_ref().map_or(GoTime(now.wall_ns), |start| start.created),
             name: name.to_owned(),
             config,
         };
-        Some(self.created_from_state(meta, state, last))
+        let (last_list, replay_end) = start.map_or_else(
+            || (LastPerSubject::default(), last),
+            |start| (start.last_list, start.replay_end),
+        );
+        Some(self.created_from_state(meta, state, &last_list, replay_end))
     }
 
-    fn created_from_state(&mut self, meta: ConsumerMeta, mut state: State, last: u64) -> Created {
+    fn created_from_state(
+        &mut self,
+        meta: ConsumerMeta,
+        mut state: State,
+        last_list: &LastPerSubject,
+        replay_end: u64,
+    ) -> Created {
         // Nothing can be acknowledged before it was delivered.
         let delivered = state.delivered();
         state.floor.consumer = state.floor.consumer.min(delivered.consumer);
         state.floor.stream = state.floor.stream.min(delivered.stream);
-        let mut bytes = Vec::new();
-        state.encode(&mut bytes);
-        encode_list(&LastPerSubject::default(), last, &mut bytes);
-        encode_tail(&state, &mut bytes);
         Created {
             id: self.allocate_id(),
             name: meta.name,
             config: meta.config,
             created: meta.created,
-            state: bytes,
+            state: checkpoint::encode_state(&state, last_list, replay_end),
         }
     }
 
     /// Converts a consumer from nats-server's files. `last` is the stream's last sequence.
     pub fn from_files(&mut self, meta: ConsumerMeta, state: &ConsumerState, last: u64) -> Created {
         let state = from_file(state, &meta.config);
-        self.created_from_state(meta, state, last)
+        self.created_from_state(meta, state, &LastPerSubject::default(), last)
     }
 
     /// Converts the consumers to nats-server's files, in name order. Omits the consumers of mirrors and sources, which

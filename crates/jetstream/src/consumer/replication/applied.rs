@@ -12,7 +12,7 @@ use crate::codec::{put, take};
 use crate::command::Command;
 use crate::consumer::admin::{clamp_replicas, set_pause};
 use crate::consumer::ids::NextId;
-use crate::consumer::persistence::checkpoint::{CheckpointEntry, decode_list, decode_tail, take_created};
+use crate::consumer::persistence::checkpoint::{CheckpointEntry, decode_state, take_created};
 use crate::consumer::persistence::delta::{self, Change};
 use crate::consumer::start::LastPerSubject;
 use crate::consumer::{Created, GroupChange, Owner, State};
@@ -160,10 +160,7 @@ impl AppliedConsumers {
     }
 
     fn create(&mut self, created: &Created) {
-        let mut bytes = created.state.as_slice();
-        let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
-        let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
-        decode_tail(&mut bytes, &mut state);
+        let (state, last_list, replay_end) = decode_state(&created.state);
         if state.owner.server != 0 {
             self.delegated.insert(created.id);
         }

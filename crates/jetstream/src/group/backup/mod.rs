@@ -2,25 +2,31 @@
 
 mod incoming;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use natterjack_formats::archive::{CONSUMERS, Entry, Packer, STATE};
+use natterjack_formats::archive::{CONSUMERS, Entry, Packer, SAVED_STATE, STATE};
 use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 use natterjack_jsapi::ApiError;
+use natterjack_jsapi::GoTime;
 use natterjack_jsapi::errors;
-use natterjack_jsapi::json::GoJson as _;
+use natterjack_jsapi::json::write::ObjectWriter;
+use natterjack_jsapi::json::{Base64, GoFields as _};
 use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
+use natterjack_subject::FilterSet;
 use natterjack_subject::routable::Routable;
+use natterjack_tier::{SavedConsumer, StreamState as SavedState};
+use prost::Message as _;
 
 pub use self::incoming::FillWait;
-pub(super) use self::incoming::GAP_RECORDS_MAX;
 use super::StreamGroup;
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::clamp_replicas;
-use crate::history::Note;
+use crate::history::{History, Note};
+use crate::limits::HEADER_BYTES_MAX;
 use crate::restore::{no_room, stored_bytes};
 
 /// Messages packed at a time.
@@ -30,6 +36,59 @@ const PACK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Latest time stamp of a restored message: in the year 2116, so that ages and TTLs can be added to it.
 const TS_NS_MAX: i64 = 1 << 62;
+
+/// Most bytes of the saved state in an archive, so that its entry stays below the limit in base64.
+const SAVED_STATE_BYTES_MAX: usize = 40 << 20;
+
+/// A restore from a backup or from files, on the stream's leader.
+#[derive(Debug, Default)]
+pub(super) struct Unpacking {
+    /// Whether messages are yet to come. A schedule or a delete marker would take their sequences, so timers wait.
+    pub(super) is_running: bool,
+    /// Whether an entry may have been lost since it began.
+    pub(super) has_failed: bool,
+}
+
+impl Unpacking {
+    const fn go_on(&mut self) {
+        self.has_failed &= self.is_running;
+        self.is_running = true;
+    }
+}
+
+fn encode_saved_state(saved: SavedState) -> Vec<u8> {
+    let mut saved = saved.into_entry(false);
+    if saved.encoded_len() > SAVED_STATE_BYTES_MAX {
+        // Only millions of schedules take that much. A restore then finds them by their messages.
+        saved.schedules = None;
+    }
+    saved.encode_to_vec()
+}
+
+/// Decodes the field `SAVED_STATE` of an archive whose last sequence is `last`.
+///
+/// # Errors
+/// It has values that no stream could have.
+pub fn read_saved_state(bytes: &[u8], last: u64) -> Result<SavedState, ApiError> {
+    // Identities are sent in headers.
+    let is_identity = |text: &str| text.len() <= 256 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let mut state = SavedState::decode(bytes).map_err(|_| invalid_archive())?;
+    let mut history = History::decode(&state.history).unwrap_or_default();
+    let is_valid = state.last_seq == last
+        && last <= Seq::LIMIT.0
+        && state.late_ttl_seq <= last
+        && is_identity(&history.origin)
+        && (state.ids.iter()).all(|id| (1..=last).contains(&id.seq) && id.id.len() <= HEADER_BYTES_MAX);
+    // A position comes from a header that any publisher can set, so a bad one must not make a backup useless.
+    (state.sources).retain(|at| !at.key.is_empty() && at.seq <= Seq::LIMIT.0 && is_identity(&at.identity));
+    state.last_ts_ns = state.last_ts_ns.clamp(0, TS_NS_MAX);
+    (history.restored_ts_ns, history.is_gap_due) = (state.last_ts_ns, false);
+    history
+        .gaps
+        .retain(|gap| gap.first_seq <= gap.last_seq && gap.last_seq <= last);
+    (state.history, state.restored_ns) = (history.encode(), 0);
+    is_valid.then_some(state).ok_or_else(invalid_archive)
+}
 
 fn invalid_archive() -> ApiError {
     errors::stream_restore("archive: invalid archive stream")
@@ -71,17 +130,65 @@ impl StreamGroup {
     /// Takes a snapshot of the messages and packs the stream's state and, if wanted, its consumers. Later changes are
     /// not in the archive.
     pub fn pack_head(&mut self, packer: &mut Packer, consumers: bool, now: Now) -> (StreamState, Snapshot) {
-        let state = self.info(now).state;
+        let (mut state, snapshot) = self.pin();
+        let mut saved = self.saved_state(consumers, false, now);
+        // The archive leaves out the messages that its consumers have finished, since nothing would remove them.
+        let released = saved.released.as_chunks().0.iter();
+        let released: Vec<Seq> = released
+            .flat_map(|&[first, last]| first..=last)
+            .map(Seq)
+            .collect();
+        self.count_without(&released, &mut state);
+        snapshot.hide(released);
+        let consumers = std::mem::take(&mut saved.consumers);
         let mut json = Vec::new();
-        state.encode(&mut json);
+        let mut object = ObjectWriter::new(&mut json);
+        let counted = StreamState {
+            consumer_count: consumers.len() as u64,
+            ..state.clone()
+        };
+        counted.encode_fields(&mut object);
+        object.field(SAVED_STATE, &Base64(encode_saved_state(saved)));
+        object.end();
         packer.add(STATE.as_bytes(), now.wall_ns, 0, &[], &json);
-        if consumers {
-            for (name, json) in self.consumers.stored(now) {
-                let name = format!("{CONSUMERS}{name}");
-                packer.add(name.as_bytes(), now.wall_ns, 0, &[], &json);
+        for SavedConsumer { name, json } in consumers {
+            let name = format!("{CONSUMERS}{name}");
+            packer.add(name.as_bytes(), now.wall_ns, 0, &[], &json);
+        }
+        (state, snapshot)
+    }
+
+    /// Changes `state` to what it will be without the ascending messages `seqs`.
+    fn count_without(&self, seqs: &[Seq], state: &mut StreamState) {
+        let (store, mut by_subject) = (&self.stream.store, BTreeMap::<Vec<u8>, u64>::new());
+        for message in seqs.iter().filter_map(|seq| store.meta(*seq).ok()) {
+            state.messages = state.messages.saturating_sub(1);
+            state.bytes = state
+                .bytes
+                .saturating_sub(message.accounted(self.stream.storage()));
+            let count = by_subject.entry(message.subject().to_vec()).or_default();
+            *count = count.saturating_add(1);
+            if store
+                .subject_state(message.subject())
+                .is_some_and(|all| all.count == *count)
+            {
+                state.num_subjects = state.num_subjects.saturating_sub(1);
             }
         }
-        (state, self.stream.store.snapshot(self.applied, Bytes::new()))
+        if by_subject.is_empty() {
+            return;
+        }
+        let from = Seq(state.first_seq);
+        (state.first_seq, state.first_ts) = (state.last_seq.saturating_add(1), GoTime::ZERO);
+        store.scan_meta(&FilterSet::all(), from, &mut |message| {
+            if seqs.binary_search(&message.seq()).is_ok() {
+                return ControlFlow::Continue(());
+            }
+            (state.first_seq, state.first_ts) = (message.seq().0, GoTime(message.ts_ns()));
+            ControlFlow::Break(())
+        });
+        let span = state.last_seq.saturating_add(1).saturating_sub(state.first_seq);
+        state.num_deleted = span.saturating_sub(state.messages);
     }
 
     /// Returns the stream's state and a snapshot of its messages.
@@ -95,6 +202,7 @@ impl StreamGroup {
     /// # Errors
     /// If the message is invalid, its sequence is not above the previous one, or the account or the server is full.
     pub fn unpack_message(&mut self, entry: &Entry) -> Result<(), ApiError> {
+        self.unpacking.go_on();
         let seq = Seq(entry.seq);
         if seq <= self.stream.overlay.last_seq {
             return Err(errors::stream_restore(format_args!(
@@ -143,6 +251,30 @@ impl StreamGroup {
         Ok(())
     }
 
+    /// Stores the result of [`read_saved_state`], after the messages. With `has_earlier_peers`, only its last time stamp.
+    pub fn unpack_state(&mut self, state: SavedState, has_earlier_peers: bool) {
+        self.unpacking.go_on();
+        if state.last_seq > self.stream.overlay.last_seq.0 {
+            self.skip_sequences(Seq(state.last_seq), state.last_ts_ns);
+        }
+        if !has_earlier_peers {
+            self.propose_in_order(&Command::Restored(Box::new(state.into_entry(false))), None);
+        }
+    }
+
+    /// Checks, once a restore has ended and nothing is in flight, that the log has taken all its entries.
+    ///
+    /// # Errors
+    /// It has rejected one, or the stream has had another leader.
+    pub fn check_unpacked(&self) -> Result<(), ApiError> {
+        if self.unpacking.has_failed || self.is_following() {
+            return Err(errors::stream_restore(
+                "a part of the backup was not stored, because a disk failed or the stream lost its leader",
+            ));
+        }
+        Ok(())
+    }
+
     /// Ends a restore: skips to the archive's last sequence, and restores the consumers. Sources resume from the
     /// restored messages, so those must be applied first.
     ///
@@ -154,6 +286,8 @@ impl StreamGroup {
         consumers: &[(String, Vec<u8>)],
         now: Now,
     ) -> Result<(), ApiError> {
+        self.unpacking.go_on();
+        self.unpacking.is_running = false;
         self.finish_restore(last, consumers, now)?;
         // The stream has a new identity, so its mirrors must be able to tell that it continues the old one.
         self.propose_note(&Note::Restored(last));
@@ -190,6 +324,7 @@ impl StreamGroup {
     /// Like [`Self::unpack_end`], for an import from nats-server's files. `last_ts_ns` is the timestamp of the last
     /// message.
     pub fn take_files(&mut self, last: u64, last_ts_ns: i64, consumers: Vec<(ConsumerMeta, ConsumerState)>) {
+        self.unpacking.is_running = false;
         let last = last.min(Seq::LIMIT.0);
         if last > self.stream.overlay.last_seq.0 {
             self.skip_sequences(Seq(last), last_ts_ns.clamp(0, TS_NS_MAX));

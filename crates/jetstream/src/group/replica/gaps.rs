@@ -1,8 +1,10 @@
 //! Continues a stream after a loss, beyond every sequence that it may have assigned. [`crate::history`] says how far.
 //!
 //! A standalone stream's driver logs the gap before the stream serves. In a cluster the loss is in the log, or known to every
-//! replica of a recreated stream, and each leader proposes the gap before any message until one is committed.
+//! replica of a recreated stream, and each leader proposes the gap before any message until one is committed. A stream that
+//! is restored from a tier only reserves its gap, which is logged just before its first message.
 
+use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::Gap;
 use natterjack_store::{EntryBody, Seq};
 
@@ -22,11 +24,11 @@ pub(super) struct ProposedGap {
 
 impl StreamGroup {
     pub(in crate::group) const fn history(&self) -> &History {
-        &self.tiering.history
+        &self.stream.history
     }
 
     pub(in crate::group) const fn history_mut(&mut self) -> &mut History {
-        &mut self.tiering.history
+        &mut self.stream.history
     }
 
     /// The entry that tells a replicated stream that entries before it may be lost.
@@ -101,6 +103,20 @@ impl StreamGroup {
         if !is_rejected {
             self.propose_note(&Note::Gap(gap));
         }
+    }
+
+    /// The reserved gap, if the open batch has the first message after it.
+    pub(in crate::group) fn gap_before_batch(&self) -> Option<Gap> {
+        let (reserved, overlay) = (self.history().reserved_seq, &self.stream.overlay);
+        let is_first = reserved > 0
+            && !self.batch.is_empty()
+            && overlay.last_seq.0.saturating_sub(self.batch.len().into()) == reserved;
+        let last = is_first.then(|| self.stream.store.state().last_seq)?;
+        (last.0 < reserved).then(|| Gap {
+            first_seq: last.next().0,
+            last_seq: reserved,
+            time: GoTime(overlay.last_ts_ns),
+        })
     }
 
     /// Proposes `note` after all messages decided so far and before all later ones.

@@ -14,6 +14,7 @@ mod refused;
 mod replication;
 mod restart;
 mod retention;
+mod saved;
 mod schedules;
 mod sequences;
 mod sourced;

@@ -107,3 +107,57 @@ fn offloaded_messages_are_lost() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_tier_waits_for_its_restore_and_then_for_the_takeover() -> Outcome {
+    run(async {
+        let bucket = tempfile::tempdir()?;
+        let old = start(bucket.path()).await?;
+        let client = old.client().await?;
+        let metadata = json!({"natterjack.tier": "cold", "natterjack.local_age": "1ms"});
+        add_stream(&client, "S", json!({"metadata": metadata})).await?;
+        repeat(&old, "PUB S 1\r\nx\r\n", 3).await?;
+        wait_for(&client, "saved_seq", 3).await?;
+        drop(old);
+        let server = start(bucket.path()).await?;
+        let client = server.client().await?;
+        add_stream(&client, "S", json!({})).await?;
+        for user in ["app", "sys"] {
+            let found = doctor(&server, user).await?;
+            assert!(
+                !found.status.success() && found.stdout.contains("1 stream to restore"),
+                "{}",
+                found.stdout
+            );
+        }
+        request(&client, "TIER.RESTORE", &json!({"tier": "cold"})).await?;
+        see(&server, rules::TIER_INHERITED, "S").await?;
+        request(
+            &client,
+            "TIER.RESTORE",
+            &json!({"tier": "cold", "take_over": true}),
+        )
+        .await?;
+        see_nothing(&server).await
+    })
+}
+
+#[test]
+fn a_policy_does_not_save_a_memory_stream() -> Outcome {
+    run(async {
+        let bucket = tempfile::tempdir()?;
+        let tiers = format!(
+            "tiers {{ cold {{ url: \"file://{}\" }} }}",
+            bucket.path().display()
+        );
+        let config = format!("jetstream {{ {tiers}, stream_policies: [{{ tier: cold }}] }}");
+        let server = start_with("jetstream: enabled", &config).await?;
+        let client = server.client().await?;
+        add_stream(&client, "S", json!({"storage": "memory"})).await?;
+        see(&server, rules::TIER_SKIPPED, "S").await?;
+        let config = json!({"name": "S", "storage": "memory", "metadata": {"natterjack.tier": "none"}});
+        request(&client, "STREAM.UPDATE.S", &config).await?;
+        see_nothing(&server).await
+    })
+}

@@ -4,7 +4,10 @@ use async_nats::Client;
 use natterjack_tests::{Outcome, Server, cluster, eventually, fill, is_original, run};
 use serde_json::{Value, json};
 
-use super::{Bucket, LIMIT, call, cold, create, create_saved, login, refused, saved, streams, tiered};
+use super::{
+    Bucket, LIMIT, call, cold, create, create_saved, login, publish, refused, saved, saved_count, streams,
+    tiered,
+};
 
 fn id(status: &Value) -> Outcome<&str> {
     Ok(status["id"].as_str().ok_or("no id")?)
@@ -43,6 +46,7 @@ async fn check_created_first(is_cluster: bool) -> Outcome {
     };
     let (a, system) = (login(&servers[0], "A").await?, login(&servers[0], "SYS").await?);
     call(&a, "STREAM.CREATE.UNTIERED", &json!({"name": "UNTIERED"})).await?;
+    publish(&a, "UNTIERED", &[]).await?;
     create(&a, "SAVED", &none).await?;
     fill(&async_nats::jetstream::new(a.clone()), "SAVED", 1..=1).await?;
     let new = saved(&a, "SAVED", 1).await?;
@@ -92,6 +96,54 @@ fn a_stream_that_an_application_has_created_is_not_reported_as_restored() -> Out
     })
 }
 
+async fn check_unused_gives_way(servers: u64) -> Outcome {
+    let (bucket, none) = (Bucket::new()?, json!({}));
+    let (config, mirror) = (bucket.config(""), json!({"mirror": {"name": "A"}}));
+    let old = Server::with_config(&config).await?;
+    let a = login(&old, "A").await?;
+    for name in ["A", "UNTIERED", "EMPTIED"] {
+        create_saved(&a, name, &none).await?;
+    }
+    create(&a, "COPY", &mirror).await?;
+    saved(&a, "COPY", 5).await?;
+    drop(old);
+    let servers = super::start(servers, &config).await?;
+    let a = login(&servers[0], "A").await?;
+    call(&a, "STREAM.CREATE.UNTIERED", &json!({"name": "UNTIERED"})).await?;
+    for (name, fields) in [("A", &none), ("COPY", &mirror), ("EMPTIED", &none)] {
+        create(&a, name, fields).await?;
+        call(&a, "TIER.SAVE", &json!({"tier": "cold", "stream": name})).await?;
+    }
+    publish(&a, "EMPTIED", &[]).await?;
+    call(&a, "STREAM.PURGE.EMPTIED", &none).await?;
+    refused(
+        &a,
+        "TIER.RESTORE",
+        &cold(),
+        10062,
+        "3 of 4 streams are restored; 'A > EMPTIED'",
+    )
+    .await?;
+    for name in ["A", "COPY", "UNTIERED"] {
+        assert_eq!(count(&a, name).await?, 5, "{name}");
+    }
+    publish(&a, "A", &[]).await?;
+    saved_count(&a, "COPY", 6).await?;
+    assert!(publish(&a, "EMPTIED", &[]).await?["error"].is_null());
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stream_that_has_never_had_a_message_gives_way() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        tokio::try_join!(check_unused_gives_way(1), check_unused_gives_way(3)).map(drop)
+    })
+}
+
 #[test]
 fn a_stream_that_another_site_has_continued_is_not_reported_as_restored() -> Outcome {
     run(async {
@@ -109,7 +161,7 @@ fn a_stream_that_another_site_has_continued_is_not_reported_as_restored() -> Out
         assert_eq!(streams(&a, "TIER.RESTORE", &cold()).await?, "A/S");
         call(&b, "TIER.RESTORE", &cold()).await?;
         fill(&async_nats::jetstream::new(b.clone()), "S", 6..=10).await?;
-        saved(&b, "S", 10).await?;
+        saved_count(&b, "S", 10).await?;
         drop(second);
         // The first site notices nothing before its next save.
         refused(&a, "TIER.RESTORE", &cold(), 10062, "fenced, or behind").await?;

@@ -4,6 +4,8 @@ mod conflicts;
 mod deletion;
 mod restore;
 mod settings;
+mod sites;
+mod state;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -66,6 +68,14 @@ fn entries(folder: &Path) -> Outcome<Vec<PathBuf>> {
         .collect()
 }
 
+/// A standalone server, or a cluster.
+async fn start(servers: u64, config: &str) -> Outcome<Vec<Server>> {
+    match servers {
+        1 => Ok(vec![Server::with_config(config).await?]),
+        _ => natterjack_tests::cluster(3, config).await,
+    }
+}
+
 async fn login(server: &Server, account: &str) -> Outcome<Client> {
     let options = ConnectOptions::with_user_and_password(account.into(), "p".into());
     Ok(options.request_timeout(Some(LIMIT)).connect(server.url()).await?)
@@ -110,6 +120,24 @@ async fn saved(client: &Client, name: &str, last_seq: u64) -> Outcome<Value> {
         Ok((status["saved_seq"] == last_seq && status["unsaved_age"] == 0).then_some(status))
     })
     .await
+}
+
+/// Waits until the stream has this many `messages`, and they are saved. Returns its last sequence.
+async fn saved_count(client: &Client, name: &str, messages: u64) -> Outcome<u64> {
+    let last_seq = eventually("the stream's messages", LIMIT, || async {
+        let state = call(client, &format!("STREAM.INFO.{name}"), &json!({})).await?["state"].take();
+        Ok(state["last_seq"]
+            .as_u64()
+            .filter(|_| state["messages"] == messages))
+    });
+    let last_seq = last_seq.await?;
+    saved(client, name, last_seq).await.map(|_| last_seq)
+}
+
+/// Publishes a message with `headers`, and returns its ack.
+async fn publish(client: &Client, subject: &str, headers: &[(&str, &str)]) -> Outcome<Value> {
+    let ack = natterjack_tests::patient::publish(client, subject, headers, "x".into()).await?;
+    Ok(serde_json::from_slice(&ack)?)
 }
 
 /// Creates a stream, and waits until its five messages are saved.

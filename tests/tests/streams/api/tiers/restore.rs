@@ -8,7 +8,8 @@ use natterjack_tests::{Outcome, Server, cluster, eventually, fill, is_original, 
 use serde_json::{Value, json};
 
 use super::{
-    Bucket, LIMIT, call, cold, create, create_saved, entries, login, refused, saved, streams, tiered,
+    Bucket, LIMIT, call, cold, create, create_saved, entries, login, refused, saved, saved_count, streams,
+    tiered,
 };
 
 const ALL: &str = "A/COPY A/KV_K A/S A/SEALED A/SUM B/S";
@@ -111,11 +112,11 @@ async fn check_restore(server: &Server, before: &Value, replicas: u64) -> Outcom
     let js = async_nats::jetstream::new(a.clone());
     assert_eq!(js.get_key_value("K").await?.get("key").await?, Some("5".into()));
     fill(&js, "S", 6..=6).await?;
+    let next = saved_count(&a, "S", 6).await?;
     let consumer: PullConsumer = js.get_consumer_from_stream("c", "S").await?;
-    assert_eq!(sequences(&take(&consumer, 4).await?)?, [3, 4, 5, 6]);
-    for name in ["S", "COPY", "SUM"] {
-        saved(&a, name, 6).await?;
-    }
+    assert_eq!(sequences(&take(&consumer, 4).await?)?, [3, 4, 5, next]);
+    assert_eq!(saved_count(&a, "COPY", 6).await?, next);
+    saved_count(&a, "SUM", 6).await?;
     Ok(())
 }
 
@@ -187,6 +188,7 @@ fn a_restore_reports_what_it_cannot_do() -> Outcome {
             ids[0]
         );
         call(&a, "STREAM.CREATE.TAKEN", &json!({"name": "TAKEN"})).await?;
+        super::publish(&a, "TAKEN", &[]).await?;
         let system = login(&server, "SYS").await?;
         for cause in [
             "2 of 5 streams",
@@ -270,12 +272,7 @@ fn an_interrupted_restore_is_protected_and_ends_by_itself() -> Outcome {
 async fn check_copies_ahead(count: u64, copies_survive: bool) -> Outcome {
     let bucket = Bucket::new()?;
     let config = bucket.config("");
-    let start = || async {
-        match count {
-            1 => Ok(vec![Server::with_config(&config).await?]),
-            _ => cluster(3, &config).await,
-        }
-    };
+    let start = || super::start(count, &config);
     let mut servers = start().await?;
     let a = login(&servers[0], "A").await?;
     create_saved(&a, "S", &json!({})).await?;
@@ -312,8 +309,7 @@ async fn check_copies_ahead(count: u64, copies_survive: bool) -> Outcome {
     let a = login(&servers[0], "A").await?;
     fill(&async_nats::jetstream::new(a.clone()), "S", 10..=11).await?;
     for (name, messages) in [("S", 7), ("COPY", 11), ("SUM", 11)] {
-        saved(&a, name, 11).await?;
-        assert_eq!(info(&a, name).await?["state"]["messages"], messages, "{name}");
+        saved_count(&a, name, messages).await?;
     }
     Ok(())
 }

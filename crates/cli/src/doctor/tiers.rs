@@ -1,0 +1,74 @@
+//! The check for an empty cluster beside a full tier. It lists the buckets, so the servers do not run it by themselves.
+
+use std::collections::BTreeMap;
+
+use natterjack_jsapi::extensions::tier::{SavedStream, SavedStreams, TIER_LIST};
+use natterjack_text::plural;
+use serde_json::json;
+
+use super::remedy::{Command, Remedy};
+use super::snapshot::{Gap, NO_TIER, Snapshot, Source};
+use super::{Check, Finding, Level};
+use crate::consumer::settings::is_nats_server;
+use crate::session::{Session, is_api_error};
+use crate::typed::from_value;
+
+/// Lists the tiers, if all streams are known and none has had a message.
+pub(super) async fn collect(snapshot: &mut Snapshot, session: &Session) -> anyhow::Result<()> {
+    let is_empty = snapshot.info.jetstream
+        && !snapshot.gaps.contains_key(&Source::Streams)
+        && snapshot.unavailable_streams.is_empty()
+        && snapshot
+            .streams
+            .iter()
+            .all(|(_, stream)| stream.state.last_seq == 0);
+    if !is_empty || is_nats_server(session).await? {
+        return Ok(());
+    }
+    match session.api(TIER_LIST, &json!({"tier": ""})).await {
+        Ok(response) => snapshot.saved = from_value::<SavedStreams>(&response)?.streams,
+        // An earlier version lists only a named tier.
+        Err(error) if is_api_error(&error, NO_TIER) => {}
+        Err(error) => {
+            let gap = Gap::Partial(format!("the tiers could not be listed ({error:#})"));
+            snapshot.add_gap(&[Source::SavedStreams], &gap);
+        }
+    }
+    Ok(())
+}
+
+fn unrestored(snapshot: &Snapshot) -> Vec<Finding> {
+    let exists = |saved: &SavedStream| {
+        snapshot
+            .streams
+            .iter()
+            .any(|(_, stream)| stream.config.name == saved.stream)
+    };
+    let mut by_tier = BTreeMap::<&str, u64>::new();
+    for saved in snapshot
+        .saved
+        .iter()
+        .filter(|saved| saved.saved_seq > 0 || !exists(saved))
+    {
+        *by_tier.entry(&saved.tier).or_default() += 1;
+    }
+    let finding = |(tier, count)| {
+        let cause = format!(
+            "it has {} to restore, and no stream here has had a message",
+            plural(count, "stream")
+        );
+        Finding::new(format!("tier {tier}"), cause)
+    };
+    by_tier.into_iter().map(finding).collect()
+}
+
+pub(super) const CHECKS: &[Check] = &[Check {
+    name: "tiers that wait for a restore",
+    level: Level::Problem,
+    source: Source::SavedStreams,
+    remedy: Remedy {
+        advice: "Run tier restore before applications connect. A stream that they publish to is in the way of its restore.",
+        command: Command::None,
+    },
+    find: unrestored,
+}];

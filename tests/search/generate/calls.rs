@@ -38,6 +38,7 @@ const CALLS: &[Call] = &[
     call("STREAM.FILL.{S}", "Fill", r#"{"after":4,"last_seq":9}"#, 1),
     call("STREAM.TIER.{S}", "TierRequest", "{}", 2),
     call("TIER.LIST", "ListRequest", r#"{"tier":"cold"}"#, 2),
+    call("TIER.SAVE", "SaveRequest", r#"{"tier":"cold"}"#, 1),
     call("TIER.RESTORE", "RestoreRequest", r#"{"tier":"cold"}"#, 2),
     call("STREAM.MSG.GET.{S}", "MsgGet", r#"{"seq":2}"#, 5),
     call("STREAM.MSG.DELETE.{S}", "MsgDelete", r#"{"seq":2}"#, 4),
@@ -78,6 +79,7 @@ const SYSTEM_CALLS: &[Call] = &[
     call("ACCOUNT.PURGE.A", "", "", 1),
     call("STREAM.TIER.{S}", "TierRequest", "{}", 1),
     call("TIER.LIST", "ListRequest", r#"{"tier":"cold"}"#, 2),
+    call("TIER.SAVE", "SaveRequest", r#"{"tier":"cold"}"#, 1),
     call("TIER.RESTORE", "RestoreRequest", r#"{"tier":"cold"}"#, 2),
 ];
 

@@ -12,8 +12,8 @@ pub(crate) fn ordinary_texts(field: &Field) -> Option<&'static [&'static str]> {
     Some(match (field.owner, field.name) {
         ("StreamConfig", "name") | (_, "stream_name") => &["{S}"],
         ("StreamSource", "name") => &["{O}"],
-        ("RestoreRequest", "stream") => &["{S}", "{O}"],
-        ("RestoreRequest", "account") => &["A", "B", "SYS"],
+        ("RestoreRequest" | "SaveRequest", "stream") => &["{S}", "{O}"],
+        ("RestoreRequest" | "SaveRequest", "account") => &["A", "B", "SYS"],
         (_, "tier") => &["cold", "encrypted", "drill"],
         ("Template", "name") => &["T"],
         ("Location", "stream") => &["S5", "{S}"],
@@ -215,6 +215,10 @@ impl Values {
                 let has_odd_key = is_odd && self.chance(15);
                 json!({self.text(&[key], has_odd_key): self.text(texts, is_odd)})
             }
+            ("ConfigChanges", true) => {
+                json!({self.pick(&["max_bytes", "max_age", "num_replicas", "placement", "name"]): self.signed()})
+            }
+            ("ConfigChanges", false) => json!({"max_msgs": self.pick(&[1, 20])}),
             ("BTreeMap<String, u64>", _) => json!({self.text(&["{s}.a.1"], is_odd): self.unsigned()}),
             (kind, _) => json!(self.pick(SCHEMA.enums.get(kind)?)),
         })

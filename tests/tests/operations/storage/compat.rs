@@ -382,6 +382,27 @@ async fn offloaded_streams_open_whole_and_are_restored_from_their_objects() -> O
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn restored_streams_keep_their_ids_gap_and_inherited_pieces() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("9dbdeb6f/restored.tar.xz")).await?;
+    let client = server.client().await?;
+    for (stream, has_gap) in [("TIER", true), ("BACKUP", false)] {
+        let mut seqs = Vec::new();
+        for id in ["gone", "new"] {
+            let ack = natterjack_tests::patient::publish(&client, stream, &[("Nats-Msg-Id", id)], "x".into())
+                .await?;
+            seqs.extend(serde_json::from_slice::<Value>(&ack)?["seq"].as_u64());
+        }
+        assert_eq!((seqs[0], seqs[1] > 3), (1, has_gap), "{stream}");
+    }
+    assert_eq!(api(&client, "STREAM.TIER.TIER", "").await?["inherited"], true);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

@@ -133,14 +133,19 @@ impl Watchers {
 }
 
 impl Consumers {
+    /// Forgets the watchers that have delivered their initial values. Returns whether any is left.
+    pub(crate) fn prune_watchers(&mut self) -> bool {
+        let is_listing = |id: &u32| self.slots.get(id).is_some_and(|c| c.has_initial_values());
+        self.watchers.ids.retain(is_listing);
+        !self.watchers.ids.is_empty()
+    }
+
     /// Copies the undelivered initial values that `batch` is about to supersede.
     pub(crate) fn copy_initial_values(&mut self, batch: &Batch, store: &mut dyn MsgStore) {
-        let (slots, watchers) = (&mut self.slots, &mut self.watchers);
-        let is_listing = |id: &u32| slots.get(id).is_some_and(|c| c.has_initial_values());
-        watchers.ids.retain(is_listing);
-        if watchers.ids.is_empty() || seeded::has("overwritten-skipped") {
+        if seeded::has("overwritten-skipped") {
             return;
         }
+        let (slots, watchers) = (&mut self.slots, &self.watchers);
         let subjects = batch.records().map(|(_, record)| record.subject());
         let superseded = subjects.filter_map(|subject| Some((store.last_for(subject)?, subject)));
         for (seq, subject) in superseded.collect::<BTreeMap<_, _>>() {

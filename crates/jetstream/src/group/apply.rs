@@ -69,7 +69,8 @@ impl StreamGroup {
             Vec::new()
         };
         removed.watch(&previous);
-        if self.stream.config.max_msgs_per_subject > 0
+        if self.consumers.prune_watchers()
+            && self.stream.config.max_msgs_per_subject > 0
             && !self.removes_on_ack()
             && !self.skips_consumer_events()
         {

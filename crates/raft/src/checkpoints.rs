@@ -12,13 +12,15 @@
 //! then needs a [snapshot](crate::snapshot).
 
 use natterjack_jetstream::StreamGroup;
-use natterjack_store::{LogId, MemberLog, seeded};
+use natterjack_store::{LogId, LogIndex, MemberLog, seeded};
 use openraft::AsyncRuntime;
 
 use crate::member::{AppliedState, Member};
 
 /// Maximum number of consecutive checkpoints for which an absent member may pin old journal files.
 const STALLED_CHECKPOINTS_MAX: u32 = 2;
+/// The same for a member that is installing a snapshot. If a busy log left it behind meanwhile, it would need one after another.
+const INSTALLING_CHECKPOINTS_MAX: u32 = 16;
 
 /// Decides how long log entries are retained for absent members.
 #[derive(Debug, Default)]
@@ -26,6 +28,8 @@ struct LogRetention {
     stalled_checkpoints: u32,
     /// The last purged entry at the previous checkpoint.
     purged: Option<LogId>,
+    /// The entry of the last snapshot that was sent.
+    sent: Option<LogIndex>,
     is_pinning: bool,
     is_short_of_space: bool,
     prefers_snapshot: bool,
@@ -46,7 +50,13 @@ impl LogRetention {
 
     /// Whether to purge entries that an absent member still needs.
     fn should_force_purge(&self) -> bool {
-        let is_exceeded = self.stalled_checkpoints > STALLED_CHECKPOINTS_MAX
+        let is_installing = self.sent.is_some() && self.sent >= self.purged.map(|id| id.index);
+        let limit = if is_installing {
+            INSTALLING_CHECKPOINTS_MAX
+        } else {
+            STALLED_CHECKPOINTS_MAX
+        };
+        let is_exceeded = self.stalled_checkpoints > limit
             || self.prefers_snapshot
             || (self.is_pinning && self.is_short_of_space);
         is_exceeded && !seeded::has("absent-awaited")
@@ -101,6 +111,11 @@ impl Checkpoints {
         self.retention.prefers_snapshot = prefers;
     }
 
+    /// Records that a member is about to install a snapshot of the entries up to `at`, and will then need the later ones.
+    pub const fn on_snapshot_sent(&mut self, at: LogIndex) {
+        self.retention.sent = Some(at);
+    }
+
     /// Purges the log up to `applied_state`, which a durable checkpoint covers.
     fn purge_up_to<Rt: AsyncRuntime>(&self, member: &Member<Rt>, applied_state: AppliedState) {
         if self.retention.should_force_purge() {
@@ -140,8 +155,8 @@ mod tests {
     use natterjack_jsapi::stream::StreamConfig;
     use natterjack_store::disk::sim::SimDisk;
     use natterjack_store::{
-        BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, LogIndex, NewRecord, Seq, Store,
-        StoreOptions, StreamOptions,
+        BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, NewRecord, Seq, Store, StoreOptions,
+        StreamOptions,
     };
 
     use super::*;
@@ -221,6 +236,22 @@ mod tests {
         assert!(retention.should_force_purge());
         retention.record_checkpoint(true, purged(90));
         assert!(!retention.should_force_purge());
+    }
+
+    #[test]
+    fn the_entries_after_a_snapshot_are_retained_longer() {
+        let mut retention = LogRetention {
+            sent: Some(LogIndex(50)),
+            ..LogRetention::default()
+        };
+        for (last, limit) in [(7, INSTALLING_CHECKPOINTS_MAX), (90, STALLED_CHECKPOINTS_MAX)] {
+            for _ in 0..=limit {
+                retention.record_checkpoint(true, purged(last));
+                assert!(!retention.should_force_purge());
+            }
+            retention.record_checkpoint(true, purged(last));
+            assert!(retention.should_force_purge());
+        }
     }
 
     #[test]

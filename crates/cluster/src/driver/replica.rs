@@ -237,7 +237,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
 
     /// Takes a snapshot for a server that has messages up to `have`.
     pub(crate) fn snapshot(
-        &self,
+        &mut self,
         group: &mut StreamGroup,
         have: Seq,
         must_be_intact: bool,
@@ -245,7 +245,9 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         if self.is_suspended() || must_be_intact && would_omit(group.store(), have) {
             return None;
         }
-        snapshot::pin(group, &self.member().applied_state(), have)
+        let pinned = snapshot::pin(group, &self.member().applied_state(), have)?;
+        self.checkpoints.on_snapshot_sent(pinned.at);
+        Some(pinned)
     }
 
     fn set_progress(&mut self, progress: Progress) {

@@ -1,6 +1,8 @@
 //! Routing between accounts: requests through service imports, their responses, and messages through stream imports. A
 //! message continues on a dispatcher for the other account, which the first dispatcher owns.
 
+pub(super) mod leaf_copy;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -9,9 +11,9 @@ use natterjack_auth::account::Responses;
 use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_proto::headers::{self, Headers};
 
+use self::leaf_copy::ImportedCopy;
 use super::Encoded;
 use super::dispatcher::{Dispatcher, Mapped};
-use super::imported_copy::ImportedCopy;
 use super::latency::{self, LatencySample};
 use super::message::{Role, Routed, Via};
 use super::request_info::{request_info, requester_info, with_request_info};

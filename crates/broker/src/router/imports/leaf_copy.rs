@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use super::NextHop;
-use super::dispatcher::Dispatcher;
-use super::message::Routed;
 use crate::account::imports::Stream;
 use crate::link::leaf::link::Leaf;
+use crate::router::NextHop;
+use crate::router::dispatcher::Dispatcher;
+use crate::router::message::Routed;
 
 /// The copy of a message that one leaf node gets through one import.
 #[derive(Debug)]
-pub(super) struct ImportedCopy {
+pub(in crate::router) struct ImportedCopy {
     stream: Arc<Stream>,
     leaf: Arc<Leaf>,
     /// Queue groups that are still to be served, each followed by a space.
@@ -21,7 +21,11 @@ pub(super) struct ImportedCopy {
 
 impl ImportedCopy {
     /// Index of the copy for `leaf` through `stream`, which is added to `copies` if it is new.
-    pub(super) fn find_or_insert(copies: &mut Vec<Self>, stream: &Arc<Stream>, leaf: &Arc<Leaf>) -> usize {
+    pub(in crate::router) fn find_or_insert(
+        copies: &mut Vec<Self>,
+        stream: &Arc<Stream>,
+        leaf: &Arc<Leaf>,
+    ) -> usize {
         let is_match = |copy: &Self| Arc::ptr_eq(&copy.stream, stream) && Arc::ptr_eq(&copy.leaf, leaf);
         copies.iter().position(is_match).unwrap_or_else(|| {
             copies.push(Self {
@@ -35,7 +39,7 @@ impl ImportedCopy {
     }
 
     /// Adds a subscription, which may be a member of `queue`.
-    pub(super) fn add(&mut self, queue: Option<&[u8]>) {
+    pub(in crate::router) fn add(&mut self, queue: Option<&[u8]>) {
         if let Some(queue) = queue {
             self.queues.extend_from_slice(queue);
             self.queues.push(b' ');
@@ -44,7 +48,7 @@ impl ImportedCopy {
 
     /// Sends `message`, which is routed on `to` in the exporting account, unless it was already sent for all added
     /// subscriptions.
-    pub(super) fn send(&mut self, dispatcher: &mut Dispatcher, to: &[u8], message: &Routed<'_>) {
+    pub(in crate::router) fn send(&mut self, dispatcher: &mut Dispatcher, to: &[u8], message: &Routed<'_>) {
         if std::mem::replace(&mut self.is_sent, true) && self.queues.is_empty() {
             return;
         }

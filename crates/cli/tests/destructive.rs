@@ -8,7 +8,7 @@ const HARMLESS: &str = "accounts add async backup balance batch cancel-move chec
     consumer-check copy cpu create credential decode decrement dev doctor downgrade edit events explain export exporter \
     find gaps gateways gather gen generate get graph health history import increment info ipqueue jetstream \
     jetstream-health kick kv latency leafnodes list lookup ls man mappings mem message meta next passwd ping previous \
-    profile pub publish push query raft replay reply report request requests restore routes rtt search select serve server \
+    profile pub publish push query raft replay reply report request requests restore routes rtt save search select serve server \
     servers show sign state statistics stats stream stream-check sub subjects subscribe subscriptions sync tls top trace \
     traffic unselect update validate variables verify view watch account";
 

@@ -385,7 +385,7 @@ async fn a_member_whose_log_fails_is_replaced() {
 
 /// A cluster's API task passes such requests on while the stream's task is being deposed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_drops_consumer_requests_and_serves_them_once_it_leads() {
+async fn a_follower_serves_consumer_requests_only_once_it_leads() {
     let net = MemoryNetwork::default();
     let nodes = ALL.map(|id| Node::start(id, &net));
     for node in nodes.iter().rev() {
@@ -405,8 +405,9 @@ async fn a_follower_drops_consumer_requests_and_serves_them_once_it_leads() {
         ("$JS.API.STREAM.INFO.S", ""),
     ];
     for follower in [1, 2].map(|n| &nodes[(first + n) % ALL.len()]) {
-        let replies = request_all(&follower.host, &requests, 1).await;
-        assert!(replies[0].1.contains("stream_info_response"), "{replies:?}");
+        let replies = request_all(&follower.host, &requests, 2).await;
+        assert!(replies[0].1.contains(r#""err_code":10008"#), "{replies:?}");
+        assert!(replies[1].1.contains("stream_info_response"), "{replies:?}");
     }
 
     nodes[first].set_jetstream_enabled(false).await;

@@ -39,7 +39,7 @@ pub(crate) struct Progress {
     pub(super) error: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) folder: Option<Folder>,
-    /// False from an earlier version, which omits `folder`.
+    /// Whether the sender fills in `folder`. A server of an earlier version does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) tells_folder: bool,
     /// The tier that the stream has, or is about to get.

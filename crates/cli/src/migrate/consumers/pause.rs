@@ -18,7 +18,8 @@ const SHIFT_NS: i64 = 200 * 365 * 86_400 * 1_000_000_000;
 const MILLISECOND_NS: i64 = 1_000_000;
 const MARK_NS: i64 = 422_242;
 
-/// The deadline for a consumer whose `own` one is given; `None` if that is too far away to need another.
+/// The `pause_until` that a cutover sets, from which the consumer's `own` can be recovered. `None` if that would overflow,
+/// since the consumer is then paused for long enough.
 fn shifted(own: Option<GoTime>, now: GoTime) -> Option<GoTime> {
     let own = own
         .filter(|own| own.0 > now.0)

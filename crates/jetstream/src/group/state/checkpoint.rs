@@ -139,7 +139,8 @@ impl StreamGroup {
 
     /// Starts a checkpoint of a standalone stream. Nothing may be in flight.
     pub fn start_checkpoint(&mut self) {
-        // The checkpoint includes the rejected changes, so a restart would apply a retry twice. But it may fail too.
+        // The checkpoint includes the rejected changes, so a restart would apply them twice if they were retried. Since the
+        // checkpoint may fail, the next entry has the whole state of their consumers instead.
         self.drop_rejected_changes();
         let state = self.checkpoint();
         self.stream.store.checkpoint(self.applied, state.into());

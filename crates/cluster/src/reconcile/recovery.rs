@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_jetstream::StreamGroup;
-use natterjack_raft::member::{Members, Position, ServerId};
+use natterjack_raft::member::{Members, Position, ServerId, epoch_of};
 use natterjack_store::{LogIndex, seeded};
 use serde::{Deserialize, Serialize};
 
@@ -180,7 +180,10 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
     let (meta, status) = (node.meta(), replica.raft_status());
     let is_ordinary = |assigned: &Assigned| {
         let is_surveyed = meta.reconciler.surveyed.lock().contains(&group);
+        // After a promotion, a peer may be in an earlier epoch, and never vote.
+        let was_promoted = epoch_of(status.term) > 0 && !seeded::has("epochs-unsurveyed");
         !has_moved(assigned)
+            && !was_promoted
             && !status.is_recovering
             && status.last.is_some()
             && !node.is_rescuing()
@@ -410,7 +413,7 @@ pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<
 /// Lets the local replica join a new epoch, instead of being set aside, if its log is no longer than the promoted one.
 pub(crate) fn accept_epoch(node: &impl Node, request: &rpc::AcceptEpoch) {
     if let Some(member) = node.replica(request.group).and_then(|replica| replica.member())
-        && member.epoch() == natterjack_raft::member::epoch_of(request.last.0)
+        && member.epoch() == epoch_of(request.last.0)
         && member
             .last()
             .is_none_or(|last| (last.term, last.index.0) <= request.last)

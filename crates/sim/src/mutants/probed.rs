@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 220, description)
+        ..detected(name, 240, description)
     }
 }
 
@@ -94,5 +94,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "overwritten-skipped",
         "a watcher skips an initial value that is overwritten before its delivery",
+    ),
+    probed(
+        "epochs-unsurveyed",
+        "replicas of different epochs wait for an election that neither can win",
     ),
 ];

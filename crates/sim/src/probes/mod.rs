@@ -12,6 +12,7 @@ mod reads;
 mod recorder;
 mod release;
 mod rig;
+mod rollback;
 mod stranger;
 mod watcher;
 
@@ -36,10 +37,11 @@ enum Probe {
     Release,
     FullDisk,
     Watcher,
+    Rollback,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 11] = [
+const TURNS: [Probe; 12] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -51,6 +53,7 @@ const TURNS: [Probe; 11] = [
     Probe::Release,
     Probe::FullDisk,
     Probe::Watcher,
+    Probe::Rollback,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -60,6 +63,7 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Handover => return handover::run(checks).await,
         Probe::Reads => return reads::run(checks).await,
         Probe::Deletion => return deletion::run(checks).await,
+        Probe::Rollback => return rollback::run(checks).await,
         Probe::DamagedKey => damaged_key::run(),
         Probe::LostEnd => lost_end::run(),
         Probe::Stranger => stranger::run(),

@@ -92,6 +92,14 @@ async fn a_wrong_url_is_not_written_to_until_the_operator_starts_over() -> Outco
     stream.expect(1..=30).await
 }
 
+/// Overwrites the first messages of a segment. A packed one with few stubs may be shorter than one of them.
+fn damage(segment: &std::path::Path) -> Outcome {
+    let mut content = std::fs::read(segment)?;
+    let (start, end) = (100.min(content.len() / 2), 200.min(content.len()));
+    content[start..end].fill(7);
+    Ok(std::fs::write(segment, content)?)
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
@@ -118,9 +126,7 @@ async fn a_single_server_repairs_its_files_from_the_bucket() -> Outcome {
         let segments = segments(server.dir())?;
         assert_ne!(segments.len(), 0);
         for segment in segments {
-            let mut content = std::fs::read(&segment)?;
-            content[100..200].fill(7);
-            std::fs::write(segment, content)?;
+            damage(&segment)?;
         }
         server.restart().await?;
         Stream::of(&server).await?.expect(1..=400).await?;
@@ -147,9 +153,7 @@ async fn a_mirror_waits_for_damaged_messages_until_their_pieces_are_back() -> Ou
         .await?;
     server.terminate().await?;
     for segment in segments(server.dir())? {
-        let mut content = std::fs::read(&segment)?;
-        content[100..200].fill(7);
-        std::fs::write(segment, content)?;
+        damage(&segment)?;
     }
     let pieces = bucket.pieces()?;
     let hidden = |piece: &std::path::Path| piece.with_extension("hidden");

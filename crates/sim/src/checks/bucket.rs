@@ -387,6 +387,11 @@ impl SimBucket {
         let lists = |manifest: &Manifest| manifest.pieces.iter().any(|piece| piece.name() == object);
         let mut savings = folder.owner.as_ref().unwrap_or(&self.checks).savings.lock();
         let saving = savings.entry(stream_of(key)).or_default();
+        // The old cluster may still delete its own garbage.
+        let is_owner = folder
+            .owner
+            .as_ref()
+            .is_none_or(|owner| Arc::ptr_eq(owner, &self.checks));
         if object == "head" {
             return Err("which fences the last writer".into());
         } else if folder.is_deleted {
@@ -395,11 +400,12 @@ impl SimBucket {
             return Err("which the head refers to".into());
         } else if saving.manifest.1.as_deref().is_some_and(lists) {
             return Err("which the stream's manifest has".into());
-        } else if saving
-            .manifest
-            .1
-            .as_ref()
-            .is_some_and(|manifest| manifest.is_inherited(object))
+        } else if is_owner
+            && saving
+                .manifest
+                .1
+                .as_ref()
+                .is_some_and(|manifest| manifest.is_inherited(object))
         {
             return Err("which the old cluster may still read".into());
         }

@@ -62,6 +62,10 @@ impl Consumer {
         {
             self.rebuild_workers(now);
         }
+        if !self.state.extras().holds.is_empty() {
+            // Superseded deliveries end with the new ack wait too.
+            self.next_due = 0;
+        }
         let after = waiters(self);
         for ((sseq, due), (old, new)) in known.into_iter().zip(before.into_iter().zip(after)) {
             // Dead letters and messages that wait for room have no timer.

@@ -111,6 +111,21 @@ fn a_removed_message_keeps_its_key_through_a_crash() {
 }
 
 #[test]
+fn a_shorter_ack_wait_frees_the_key_of_a_removed_message_sooner() {
+    let mut world = World::new(|config| config.max_msgs_per_subject = 1);
+    world.publish("s.a", "old");
+    let id = ordered(&mut world);
+    world.pull_as(id, "a", 1);
+    world.publish("s.a", "new");
+    assert_eq!(world.pull_as(id, "b", 1), []);
+    let mut config = Box::new(world.group.consumers().config(id).unwrap().clone());
+    config.ack_wait.0 = SECOND.cast_signed();
+    world.command(Command::ConsumerUpdate { id, config });
+    world.advance(2 * SECOND);
+    assert_eq!(world.take_deliveries(), ["new"]);
+}
+
+#[test]
 fn only_the_message_that_crashes_its_workers_is_dead() {
     for max_deliver in 1..=3 {
         let mut world = World::new(|_| {});

@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use natterjack_changes::Count;
-use natterjack_client::{Message, RequestError, Subscription};
+use natterjack_client::{Client, Message, RequestError, Subscription};
 use natterjack_jsapi::errors::{STREAM_NAME_EXIST_RESTORE_FAILED, STREAM_NOT_FOUND};
 use natterjack_jsapi::request::Restore;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
@@ -74,18 +75,14 @@ impl Backup {
 
     /// Restores the stream, and compares it with the backup.
     pub(crate) async fn restore(&self, session: &Session) -> anyhow::Result<()> {
-        self.send(session, &self.begin(session).await?).await?;
-        self.compare(session).await
+        let told = self.send(session, &self.begin(session).await?).await?;
+        self.compare(session, &told).await
     }
 
-    async fn compare(&self, session: &Session) -> anyhow::Result<()> {
-        restored::check(
-            session,
-            &self.name,
-            &self.archive,
-            &lenient(&self.request["state"]),
-        )
-        .await
+    /// `told` is the stream's info.
+    async fn compare(&self, session: &Session, told: &Value) -> anyhow::Result<()> {
+        let saved = lenient(&self.request["state"]);
+        restored::check(session, &self.name, &self.archive, &saved, &lenient(told)).await
     }
 
     /// Begins the restore, and returns the subject for the archive.
@@ -99,7 +96,8 @@ impl Backup {
             .to_owned())
     }
 
-    async fn send(&self, session: &Session, subject: &str) -> anyhow::Result<()> {
+    /// Returns the last response, which has the info of the stream.
+    async fn send(&self, session: &Session, subject: &str) -> anyhow::Result<Value> {
         let mut file = File::open(&self.archive).with_context(|| self.archive.display().to_string())?;
         let progress = Progress::new(
             session.args.is_on("progress"),
@@ -107,7 +105,7 @@ impl Backup {
             Unit::Bytes,
         );
         let client = session.client().await?;
-        let inbox = client.new_inbox();
+        let (inbox, connection) = (client.new_inbox(), connection_number(client));
         let mut replies = client.subscribe(&inbox).await?;
         let mut chunk = vec![0; client.max_payload().clamp(1, CHUNK_BYTES)];
         while let length @ 1.. = file.read(&mut chunk)? {
@@ -118,20 +116,26 @@ impl Backup {
         }
         progress.finish();
         client.publish_request(subject, &inbox, b"").await?;
-        self.wait_for_end(session, subject, &mut replies).await
+        self.wait_for_end(session, subject, connection, &mut replies)
+            .await
     }
 
     async fn wait_for_end(
         &self,
         session: &Session,
         subject: &str,
+        connection: u64,
         replies: &mut Subscription,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Value> {
         let (started, mut delay) = (Instant::now(), NOTICE_DELAYS.0);
         while started.elapsed() < RESTORE_TIMEOUT {
             if let Ok(reply) = timeout(delay, replies.next()).await {
                 return check_reply(reply);
             }
+            ensure!(
+                connection_number(session.client().await?) == connection,
+                "the connection was lost before the server had stored the stream"
+            );
             if is_forgotten(session, subject).await? {
                 // A restore that has just ended may still respond.
                 let reply = timeout(NOTICE_DELAYS.0, replies.next()).await;
@@ -147,6 +151,11 @@ impl Backup {
     }
 }
 
+/// Changes with each reconnect. A response is not sent again after one.
+fn connection_number(client: &Client) -> u64 {
+    client.statistics().connects.load(Ordering::Relaxed)
+}
+
 /// Whether the restore's chunk `subject` has lost its subscriber. Natterjack stays subscribed until the restore ends,
 /// and ignores further chunks. Always false for nats-server, which is not probed.
 async fn is_forgotten(session: &Session, subject: &str) -> anyhow::Result<bool> {
@@ -157,15 +166,19 @@ async fn is_forgotten(session: &Session, subject: &str) -> anyhow::Result<bool> 
     Ok(matches!(answer, Ok(Err(RequestError::NoResponders))))
 }
 
-fn check_reply(reply: Option<Message>) -> anyhow::Result<()> {
+fn check_reply(reply: Option<Message>) -> anyhow::Result<Value> {
     let reply = reply.context("the connection was lost")?;
+    ensure!(
+        reply.status().is_none_or(|(code, _)| code != 503),
+        "the server has given up the restore, or has stopped"
+    );
     check_status(&reply)?;
     if reply.payload().starts_with(b"{") {
-        parse_response(reply.payload()).context("the restore failed")?;
+        return parse_response(reply.payload()).context("the restore failed");
     } else if reply.payload().starts_with(b"-ERR") {
         bail!("the restore failed: {}", String::from_utf8_lossy(reply.payload()));
     }
-    Ok(())
+    Ok(Value::Null)
 }
 
 fn find_archive(dir: &Path) -> anyhow::Result<PathBuf> {
@@ -190,12 +203,15 @@ pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
         "Starting restore of Stream {name:?} from file {dir:?}\n"
     ))?;
     session.out.flush()?;
-    backup.send(session, &subject).await?;
-    backup.compare(session).await?;
+    let told = backup.send(session, &subject).await?;
+    backup.compare(session, &told).await?;
     if !session.out.json {
         outln!(session, "Restored stream {name:?}\n")?;
     }
-    print(session, info(session, name).await?, false)
+    match info(session, name).await {
+        Err(error) if error.is::<Violation>() => print(session, told, false),
+        latest => print(session, latest?, false),
+    }
 }
 
 /// `account restore`: restores the streams that do not exist yet, so that a run that has stopped can be repeated.
@@ -301,7 +317,7 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
             if !continues(&current, &saved) {
                 bail!("another stream {name} exists, with {messages}; delete it to restore the backup");
             }
-            backup.compare(session).await?;
+            backup.compare(session, &info).await?;
             let in_backup = human::plural(saved.messages, "message");
             session.out.status(format_args!(
                 "{name}: already there, with {messages}; the backup has {in_backup}"

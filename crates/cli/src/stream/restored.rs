@@ -35,18 +35,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SUBJECTS_MAX: usize = 100_000;
 
 /// Fails unless the stream `name` has what the backup in `archive` has. `saved` is the state that the backup declares.
+/// A user who may not read the stream can still compare that with what the server has `told` of it.
 pub(crate) async fn check(
     session: &Session,
     name: &str,
     archive: &Path,
     saved: &StreamState,
+    told: &StreamInfo,
 ) -> anyhow::Result<()> {
     let differences = match differences(session, name, archive, saved).await {
         Err(error) if error.is::<Violation>() => {
             log(format_args!(
-                "Stream {name} was not compared with its backup: {error:#}"
+                "Only the counts of stream {name} were compared with its backup: {error:#}"
             ));
-            return Ok(());
+            Vec::from_iter(
+                compare_ends(&told.state, saved)
+                    .into_iter()
+                    .chain(compare_counts(told, saved)),
+            )
         }
         result => result
             .with_context(|| format!("stream {name} exists, but could not be compared with its backup"))?,
@@ -80,20 +86,10 @@ async fn differences(
         }
         None => None,
     };
-    let StreamInfo { state, .. } = lenient(&info(session, name).await?);
-    if state.last_seq < saved.last_seq {
-        differences.push(format!(
-            "it ends at sequence {}, not {}",
-            state.last_seq, saved.last_seq
-        ));
-    }
+    let later: StreamInfo = lenient(&info(session, name).await?);
+    differences.extend(compare_ends(&later.state, saved));
     let Some(mut compared) = compared else {
-        if state.messages < saved.messages && !removes_messages(&config) {
-            differences.push(format!(
-                "it has {} of {} messages",
-                state.messages, saved.messages
-            ));
-        }
+        differences.extend(compare_counts(&later, saved));
         return Ok(differences);
     };
     if config.retention == Retention::WorkQueue && compared.missing.count > 0 {
@@ -114,6 +110,16 @@ async fn differences(
         ));
     }
     Ok(differences)
+}
+
+fn compare_ends(state: &StreamState, saved: &StreamState) -> Option<String> {
+    (state.last_seq < saved.last_seq)
+        .then(|| format!("it ends at sequence {}, not {}", state.last_seq, saved.last_seq))
+}
+
+fn compare_counts(stream: &StreamInfo, saved: &StreamState) -> Option<String> {
+    (stream.state.messages < saved.messages && !removes_messages(&stream.config))
+        .then(|| format!("it has {} of {} messages", stream.state.messages, saved.messages))
 }
 
 /// Whether a stream with `config` removes messages by itself.

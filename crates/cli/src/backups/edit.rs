@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
 
 use anyhow::bail;
-use natterjack_formats::archive::Entry;
+use natterjack_formats::archive::{Entry, SAVED_STATE};
 use natterjack_jsapi::stream::{Storage, StreamConfig, StreamState};
 use natterjack_jsapi::{GoTime, headers as known};
 use serde_json::{Value, json};
@@ -130,10 +130,11 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
         .transpose()?;
     let (config, renumbers) = (&backup.config, args.is_on("renumber"));
     let max_age_ns = Some(config.max_age.0).filter(|ns| *ns > 0);
-    let mut report = Report::default();
+    let (mut report, mut saved_state) = (Report::default(), None);
     backup.read(session, |item| {
         let entry = match item {
             Item::State(state, ts_ns) => {
+                saved_state = state.get(SAVED_STATE).cloned();
                 (report.state, report.state_ts_ns) = (lenient(&state), ts_ns);
                 return Ok(());
             }
@@ -177,6 +178,11 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
         let mut head = state.clone();
         if !renumbers {
             head["first_seq"] = report.state.first_seq.into();
+        }
+        // It refers to sequences, and has names and message ids in plain text.
+        let is_valid = !renumbers && obfuscator.is_none() && head["last_seq"] == report.state.last_seq;
+        if let Some(saved_state) = saved_state.filter(|_| is_valid) {
+            head[SAVED_STATE] = saved_state;
         }
         // Write the key file first: without it the names in the copy cannot be recovered.
         if let Some(obfuscator) = &obfuscator {

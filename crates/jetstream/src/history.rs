@@ -100,6 +100,8 @@ pub(crate) struct History {
     pub(crate) restored_seq: u64,
     /// The time stamp of that sequence; 0 if the backup has not told it.
     pub(crate) restored_ts_ns: i64,
+    /// The identity of the stream that this backup was taken from; empty if the backup has not told it.
+    pub(crate) restored_from: String,
     /// The end of the gap that precedes the next message, after a restore from a tier; otherwise 0. Until that message the
     /// stream is exactly as it was saved.
     pub(crate) reserved_seq: u64,
@@ -142,7 +144,8 @@ impl History {
         })
     }
 
-    /// The form in a checkpoint: numbers with spaces between them, a line break, and the origin. Empty for the default.
+    /// The form in a checkpoint: numbers with spaces between them, then the origin and `restored_from`, each after a line break.
+    /// Empty for the default.
     pub(crate) fn encode(&self) -> String {
         if *self == Self::default() {
             return String::new();
@@ -165,11 +168,16 @@ impl History {
                 self.reserved_seq
             );
         }
-        format!("{text}\n{}", self.origin)
+        let _infallible = write!(text, "\n{}", self.origin);
+        if !self.restored_from.is_empty() {
+            let _infallible = write!(text, "\n{}", self.restored_from);
+        }
+        text
     }
 
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let (numbers, origin) = text.split_once('\n')?;
+        let (origin, restored_from) = origin.split_once('\n').unwrap_or((origin, ""));
         let numbers: Vec<u64> = numbers
             .split(' ')
             .map(|n| n.parse().ok())
@@ -188,6 +196,7 @@ impl History {
             reserved_seq: reserved_seq.min(Seq::LIMIT.0),
             is_gap_due: *is_gap_due != 0,
             origin: origin.to_owned(),
+            restored_from: restored_from.to_owned(),
             restored_seq: *restored_seq,
         })
     }
@@ -243,6 +252,7 @@ mod tests {
         let mut history = History {
             restored_ts_ns: NOW_NS,
             reserved_seq: 100,
+            restored_from: "old".into(),
             ..History::default()
         };
         let gaps = (0..20).map(|n| Note::Gap(gap(n)));

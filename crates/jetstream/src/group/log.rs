@@ -129,7 +129,8 @@ impl StreamGroup {
         // An ordered command depends on the messages before it. Wait for those, since the log might reject them and
         // accept the command.
         let is_command = |entry: &(EntryBody, Waiters)| matches!(entry.0, EntryBody::Command(_));
-        let may_overtake = self.in_flight.is_empty() || seeded::has("commands-early");
+        let follows = self.messages_before_restored_gap();
+        let may_overtake = self.in_flight.is_empty() || follows.is_some() || seeded::has("commands-early");
         if self.closed.front().is_some_and(is_command) && !may_overtake {
             return None;
         }
@@ -137,7 +138,8 @@ impl StreamGroup {
         if let Some((mut body, mut waiters)) = self.closed.pop_front() {
             waiters.proposed_ns = now.mono_ns;
             if let (EntryBody::Command(bytes), Some(_)) = (&mut body, &self.replica) {
-                *bytes = Command::with_expected_last_seq(self.stream.store.state().last_seq, bytes);
+                let last = follows.unwrap_or_else(|| self.stream.store.state().last_seq);
+                *bytes = Command::with_expected_last_seq(last, bytes);
             }
             return Some(Proposal {
                 relaxed: relaxed && matches!(body, EntryBody::Messages(_)),
@@ -178,6 +180,21 @@ impl StreamGroup {
             });
         }
         self.take_changes(now)
+    }
+
+    /// The last sequence in flight, if the next entry is a gap in a restore and follows messages. A bucket can have a gap before each
+    /// key, so these do not wait. If the log rejects the messages, the gap is void on replicas, and a standalone restore fails.
+    fn messages_before_restored_gap(&self) -> Option<Seq> {
+        let is_restore = self.stream.is_incoming || self.unpacking.is_running;
+        let (Some((EntryBody::Command(next), _)), Some((_, EntryBody::Messages(batch), _)), true) =
+            (self.closed.front(), self.in_flight.back(), is_restore)
+        else {
+            return None;
+        };
+        let is_between = matches!(self.closed.get(1), Some((EntryBody::Messages(_), _)))
+            || self.closed.len() == 1 && !self.batch.is_empty();
+        (is_between && matches!(Command::decode(next), Some(Command::Skip { .. })))
+            .then(|| Seq(batch.base_seq.0.saturating_add(batch.count.into())).previous())
     }
 
     /// Whether applying `command` takes a time that does not grow with the stream.

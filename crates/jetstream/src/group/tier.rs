@@ -29,9 +29,6 @@ const RANGES_MAX: usize = 10_000;
 const RANGE_SEQS_MAX: u64 = 1 << 24;
 /// Most damaged messages that are repaired from the bucket at a time.
 const DAMAGED_MAX: usize = 1 << 20;
-/// Longest gap between restored messages that is written as empty records. A longer one is cheaper as a command, although
-/// that waits for the entries before it.
-const HOLES_MAX: u64 = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Tiering {
@@ -210,13 +207,7 @@ impl StreamGroup {
             .charge
             .check(message.encoded().len() as u64)
             .map_err(|error| Error::Other(error.description.into_owned()))?;
-        match seq.0.saturating_sub(last.next().0) {
-            0 => {}
-            1..=HOLES_MAX if last > Seq::ZERO => {
-                (last.next().0..seq.0).for_each(|hole| self.append_hole(Seq(hole), ts_ns))
-            }
-            _ => self.skip_sequences(seq.previous(), ts_ns),
-        }
+        self.skip_before(seq, ts_ns);
         self.close_full_batch();
         self.batch.push(&NewRecord {
             seq,

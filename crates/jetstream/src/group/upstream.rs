@@ -236,6 +236,15 @@ impl StreamGroup {
         if known == former { former } else { own }
     }
 
+    /// The sequence up to which this stream is the stream `known`, since it was restored from its backup; otherwise 0.
+    pub(crate) fn shared_with(&self, known: &str) -> u64 {
+        let history = self.history();
+        if known.is_empty() || known != history.restored_from {
+            return 0;
+        }
+        history.restored_seq
+    }
+
     /// Whether this stream continues a mirror that ends at `mirrored`, and has copied from the stream `known`, if it knows.
     pub(crate) fn continues(&self, known: &str, mirrored: Mirrored) -> bool {
         if known == self.identity_for(known) {
@@ -337,6 +346,7 @@ impl StreamGroup {
             start: Some(request.start),
             identity,
             continues,
+            shared_seq: self.shared_with(&request.identity),
             behind: before_start,
             ..Page::default()
         };

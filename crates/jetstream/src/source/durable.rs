@@ -8,6 +8,7 @@ use natterjack_jsapi::stream::{Retention, StreamSource};
 use natterjack_jsapi::{ApiError, Nanos, errors};
 use natterjack_subject::names::name_hash;
 
+use super::external::SHARED;
 use super::{Mirrored, PageRequest, Start, index_name};
 use crate::clock::Now;
 use crate::group::StreamGroup;
@@ -157,7 +158,13 @@ impl StreamGroup {
         if mirrored.map_or(is_same, |mirrored| self.continues(wanted, mirrored)) {
             return Ok(());
         }
-        Err(errors::consumer_stream_identity_mismatch(own))
+        // nats-server takes the last word for the identity.
+        Err(errors::consumer_stream_identity_mismatch(
+            match self.shared_with(wanted) {
+                0 => own,
+                seq => format!("{SHARED}{seq}, now {own}"),
+            },
+        ))
     }
 }
 

@@ -13,7 +13,8 @@
 //! messages whose copies are durable, so the origin does not remove a message too early.
 //!
 //! A source also records its origin's identity. If the origin is deleted and recreated, the source starts again from
-//! its beginning. A source that was restored from a backup then skips the messages that the backup had copied.
+//! its beginning. An origin that was restored from a backup tells how far it is the same stream. If its backup does not
+//! name that stream, a source that was restored too skips the messages that its own backup had copied.
 //!
 //! A mirror cannot start again, since it keeps the origin's sequences. It logs the identity before its first copy, and names
 //! it and its [last message](Mirrored) in each request. An origin with another identity is accepted only if it continues

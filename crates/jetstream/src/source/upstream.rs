@@ -91,6 +91,8 @@ pub struct Page {
     pub identity: String,
     /// Whether the origin continues the mirror that has asked, if it has said so. Otherwise its identity decides.
     pub continues: Option<bool>,
+    /// If the origin was restored from a backup of the stream that the request has named, the last sequence of that backup.
+    pub shared_seq: u64,
     /// Sequence before the start of reading; `None` on later pages.
     pub behind: Option<Seq>,
     /// Messages, in order.
@@ -215,7 +217,7 @@ impl Upstream {
     }
 
     /// Handles the metadata of a page. Returns `false` if its messages must be dropped: the page is stale, or the
-    /// origin was recreated. A source then reads it again from its start.
+    /// origin was recreated. A source then reads it again from its start, or from where a restored one may differ.
     pub(crate) fn on_page(&mut self, now: Now, page: &Page) -> bool {
         if page.start.is_some_and(|start| start != self.start()) {
             return false;
@@ -239,9 +241,13 @@ impl Upstream {
         self.lag = page.pending.saturating_add(page.messages.len() as u64);
         let follows = self.is_mirror || is_same;
         if !follows {
-            self.replaced_at = self.position.seq;
-            self.position.seq = 0;
-            self.resumed = 0;
+            self.replaced_at = if page.shared_seq == 0 {
+                self.position.seq
+            } else {
+                0
+            };
+            self.position.seq = self.position.seq.min(page.shared_seq);
+            self.resumed = self.position.seq;
             self.before_start = None;
         } else if page.behind.is_some() {
             self.before_start = page.behind;

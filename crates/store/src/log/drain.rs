@@ -17,7 +17,9 @@ use super::checkpoint::{Erase, sync_segment};
 use super::upkeep::merge::MergeJob;
 use super::upkeep::reclaim::Reclaim;
 use super::upkeep::rewrite::RewriteJob;
-use super::{DRAIN_BYTES, DRAIN_SLOTS, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
+use super::{
+    DRAIN_BYTES, DRAIN_SLOTS, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, SEGMENT_SLOTS, Storage, StreamLog,
+};
 use crate::disk::is_full;
 use crate::identity::tag::Tag;
 use crate::ids::{LogIndex, Seq};
@@ -234,7 +236,7 @@ impl StreamLog {
         if self
             .segments
             .back()
-            .is_some_and(|s| s.len >= limit || self.is_full_of_stubs(s))
+            .is_some_and(|s| s.len >= limit || s.slots >= SEGMENT_SLOTS || self.is_full_of_stubs(s))
         {
             self.seal_last();
         }

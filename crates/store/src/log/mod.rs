@@ -93,6 +93,8 @@ const DRAIN_BYTES: u64 = 1024 * 1024;
 const DRAIN_SMALL_BYTES: u64 = 64 * 1024;
 /// Number of sequences at which the tail is drained, however few have a message.
 const DRAIN_SLOTS: usize = 128 * 1024;
+/// Number of sequences at which a segment is sealed, however few records it has. Until then each takes memory.
+const SEGMENT_SLOTS: usize = 1024 * 1024;
 /// Size of the tail above which the stream is overloaded, bytes.
 const TAIL_BYTES_MAX: u64 = 8 * DRAIN_BYTES;
 /// The overload threshold for large messages, whose segments take less time to seal.

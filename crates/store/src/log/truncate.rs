@@ -6,14 +6,18 @@ use natterjack_subject::FilterSet;
 
 use super::drain::layout::IntactBatches;
 use super::stubs::SeqRanges;
-use super::{Storage, StreamLog};
+use super::{DRAIN_SLOTS, Storage, StreamLog};
 use crate::ids::Seq;
 use crate::seeded;
 use crate::segment::{Offsets, Segment};
 use crate::traits::IgnoreRemoved;
 
-/// Longest gap that is stored as empty slots.
+/// Longest gap that is always stored as empty slots. A longer one ends the segment.
 const GAP_MAX: u64 = 1024;
+/// A file is costlier than that many slots: its gaps may have one slot for this many bytes of a segment.
+const GAP_SLOT_BYTES: u64 = 512;
+/// Length of the tail from which any gap ends the segment, so that gaps cannot outrun the worker.
+const TAIL_SLOTS_MAX: usize = 4 * DRAIN_SLOTS;
 
 impl StreamLog {
     pub(super) fn apply_skip(&mut self, last: Seq, ts_ns: i64) {
@@ -27,7 +31,11 @@ impl StreamLog {
         if last == self.last() {
             return self.mark_dirty();
         }
-        if last.0.saturating_sub(self.last().0) > GAP_MAX {
+        let gap_max = match self.storage {
+            Storage::File => GAP_MAX.max(self.segment_bytes / GAP_SLOT_BYTES),
+            Storage::Memory => GAP_MAX,
+        };
+        if last.0.saturating_sub(self.last().0) > gap_max || self.tail.len() >= TAIL_SLOTS_MAX {
             self.detach_tail();
         }
         if self.tail.is_empty() {

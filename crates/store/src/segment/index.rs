@@ -5,6 +5,7 @@ pub(crate) mod collector;
 pub(crate) mod postings;
 mod ranks;
 pub(super) mod record_meta;
+mod rows;
 pub(crate) mod sizes;
 
 use std::collections::VecDeque;
@@ -14,6 +15,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::rows::Rows;
 use self::sizes::RecordSizes;
 use super::lazy::FileBytes;
 use super::map::{self, has_faults};
@@ -36,6 +38,7 @@ const OLD_MAGICS: [[u8; 8]; 2] = [*b"NJSIDX01", *b"NJSIDX02"];
 /// Content of the file.
 #[derive(Debug)]
 pub(super) struct Content {
+    rows: Rows,
     offsets: Bytes,
     metas: RecordMetas,
     postings: Arc<Postings>,
@@ -97,18 +100,17 @@ pub(crate) fn encode(
     offsets: &[u32],
     subjects: &SubjectTable,
 ) -> std::io::Result<Vec<u8>> {
-    let metas = subjects.metas();
-    let metas_len = record_meta::encoded_len(&metas, offsets.len());
-    let sizes = subjects.sizes(offsets.len());
-    let len = 20 + (offsets.len() + sizes.len()) * 4 + metas_len + postings::encoded_len(subjects);
-    let mut out = codec::begin_envelope(len);
+    let rows = Rows::of(offsets);
+    let count = rows.count(offsets.len());
+    let metas = subjects.metas(&rows);
+    let metas_len = record_meta::encoded_len(&metas, count);
+    let sizes = subjects.sizes(&rows, count);
+    let tables_len = rows.bytes() + (count + sizes.len()) * 4 + metas_len;
+    let mut out = codec::begin_envelope(28 + tables_len + postings::encoded_len(subjects));
     out.u64(base.0);
     out.u64(data_len);
-    out.len(offsets.len());
-    for offset in offsets {
-        out.u32(*offset);
-    }
-    record_meta::encode(&metas, offsets.len(), &mut out);
+    rows.encode(offsets, &mut out);
+    record_meta::encode(&metas, count, &mut out);
     postings::encode(subjects, &mut out);
     sizes.iter().for_each(|size| out.u32(size.0));
     match vault {
@@ -133,15 +135,16 @@ impl Content {
 
     /// Memory in use unless it is mapped, bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.offsets.len()
-            + self.sizes.as_ref().map_or(0, |sizes| sizes.0.len())
+        self.rows.bytes()
+            + self.offsets.len()
+            + self.sizes.as_ref().map_or(0, |sizes| sizes.table.len())
             + self.metas.bytes()
             + self.postings.bytes()
             + self.postings.memory_bytes()
     }
 
     fn offset(&self, slot: usize) -> Option<u32> {
-        let bytes = self.offsets.get(slot * 4..)?.first_chunk()?;
+        let bytes = self.offsets.get(self.rows.find(slot)? * 4..)?.first_chunk()?;
         Some(u32::from_le_bytes(*bytes))
     }
 }
@@ -150,19 +153,22 @@ impl Content {
 fn parse(content: &Bytes, base: Seq) -> Option<(usize, u64, Content)> {
     let mut fields = Decoder(content);
     let (found_base, data_len) = (fields.u64()?, fields.u64()?);
-    let slots = fields.count()?;
-    let offsets_at = content.len() - fields.0.len();
-    let metas_at = offsets_at.checked_add(slots.checked_mul(4)?)?;
-    if found_base != base.0 || metas_at > content.len() {
+    let (rows, slots, tables) = Rows::parse(&content.slice_ref(fields.0))?;
+    let table_len = rows.count(slots).checked_mul(4)?;
+    if found_base != base.0 || table_len > tables.len() {
         return None;
     }
-    let (metas, rest) = RecordMetas::parse(&content.slice(metas_at..))?;
-    let (postings, sizes) = Postings::parse(&rest)?;
+    let (metas, rest) = RecordMetas::parse(&tables.slice(table_len..))?;
+    let (postings, table) = Postings::parse(&rest)?;
     let parsed = Content {
-        offsets: content.slice(offsets_at..metas_at),
+        offsets: tables.slice(..table_len),
         metas,
         postings: Arc::new(postings),
-        sizes: (sizes.len() == slots * 4).then_some(RecordSizes(sizes)),
+        sizes: (table.len() == table_len).then(|| RecordSizes {
+            rows: rows.clone(),
+            table,
+        }),
+        rows,
     };
     Some((slots, data_len, parsed))
 }
@@ -335,7 +341,10 @@ impl SegmentIndex {
 
     /// Returns the metadata of the record in `slot`, and the postings that hold its subject.
     pub(crate) fn meta(&self, slot: usize) -> Option<(RecordMeta, Arc<Postings>)> {
-        let of = |content: &Content| Some((content.metas.get(slot)?, Arc::clone(&content.postings)));
+        let of = |content: &Content| {
+            let meta = content.metas.get(content.rows.find(slot)?)?;
+            Some((meta, Arc::clone(&content.postings)))
+        };
         match &self.location {
             ContentLocation::Open { content, .. } => of(content),
             ContentLocation::OnDemand { .. } | ContentLocation::Packed(_) => of(&*self.load()?),
@@ -379,6 +388,42 @@ mod tests {
                 SegmentIndex::open(None, path, &Bytes::from(damaged), Seq(10)).is_none(),
                 "bit {bit}"
             );
+        }
+    }
+
+    #[test]
+    fn an_index_grows_with_its_records_and_not_with_its_slots() {
+        use crate::record::{self, NewRecord, RecordView};
+        for step in [1, 31, 40, 1000] {
+            let mut offsets = vec![super::super::HOLE; 100 * step];
+            let mut subjects = collector::SubjectCollector::default();
+            for n in 0..100_u32 {
+                let (payload, slot, mut bytes) = (vec![0; n as usize], n as usize * step, Vec::new());
+                let (ts_ns, subject) = (n.into(), b"a");
+                let new = NewRecord {
+                    ts_ns,
+                    subject,
+                    payload: &payload,
+                    ..NewRecord::default()
+                };
+                record::encode(&new, &mut bytes).unwrap();
+                subjects.add_record(RecordView::check(&bytes).unwrap(), slot.try_into().unwrap(), true);
+                offsets[slot] = 32 + n;
+            }
+            let path = Path::new("/i");
+            let file = Bytes::from(encode(None, path, Seq(1), 9, &offsets, &subjects.into_table()).unwrap());
+            assert!(step < 40 || file.len() < 4000, "{} bytes", file.len());
+            let index = SegmentIndex::open(None, path, &file, Seq(1)).unwrap();
+            assert_eq!(index.slots, offsets.len());
+            for (slot, at) in offsets.iter().enumerate() {
+                let n = (slot % step == 0).then_some(slot / step);
+                assert_eq!(index.offset(slot).unwrap_or(super::super::HOLE), *at);
+                assert_eq!(
+                    index.meta(slot).and_then(|(meta, _)| meta.ts_ns.try_into().ok()),
+                    n
+                );
+                assert_eq!(index.sizes().unwrap().get(slot).len(), n.unwrap_or(0));
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use natterjack_jsapi::extensions::incoming::{
 };
 use natterjack_jsapi::json::Base64;
 use natterjack_jsapi::{ApiError, GoTime, errors};
-use natterjack_store::{NewRecord, Seq, flags};
+use natterjack_store::Seq;
 use natterjack_subject::routable::Routable;
 use natterjack_subject::{Filter, FilterSet};
 
@@ -21,10 +21,6 @@ use crate::group::StreamGroup;
 use crate::limits::HEADER_BYTES_MAX;
 use crate::restore::ADDED_HEADER_BYTES;
 
-/// Longest gap that is written as empty records. A longer one is a command, which waits for the entries before it.
-pub(in crate::group) const GAP_RECORDS_MAX: u64 = 1024;
-/// Maximum number of empty records for one request.
-const REQUEST_GAP_RECORDS_MAX: u64 = 128 * 1024;
 /// Maximum number of messages that one request removes, or rewinds its consumers by.
 const STEPS_MAX: u64 = 100_000;
 
@@ -177,7 +173,6 @@ impl StreamGroup {
     }
 
     fn append_incoming(&mut self, messages: Vec<FillMessage>, size_max: usize) -> Result<(), ApiError> {
-        let mut gap_records_left = REQUEST_GAP_RECORDS_MAX;
         for message in messages {
             let entry = Entry {
                 name: message.subject.into_bytes(),
@@ -189,27 +184,10 @@ impl StreamGroup {
             if entry.headers.len().saturating_add(entry.payload.len()) > size_max {
                 return Err(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
             }
-            let last = self.stream.overlay.last_seq.0;
-            let gap = entry.seq.saturating_sub(last).saturating_sub(1);
-            if last > 0 && gap <= GAP_RECORDS_MAX.min(gap_records_left) {
-                gap_records_left = gap_records_left.saturating_sub(gap);
-                (last.saturating_add(1)..entry.seq).for_each(|seq| self.append_hole(Seq(seq), entry.ts_ns));
-            }
             self.close_full_batch();
             self.append_restored(&entry)?;
         }
         Ok(())
-    }
-
-    pub(in crate::group) fn append_hole(&mut self, seq: Seq, ts_ns: i64) {
-        self.close_full_batch();
-        self.batch.push(&NewRecord {
-            seq,
-            ts_ns,
-            flags: flags::SKIP,
-            ..NewRecord::default()
-        });
-        self.stream.mark_assigned(seq, ts_ns);
     }
 
     pub(in crate::group) fn close_full_batch(&mut self) {

@@ -34,6 +34,9 @@ const PACK_MESSAGES_MAX: usize = 256;
 /// Bytes packed at a time; one message may exceed them.
 const PACK_BYTES_MAX: usize = 1024 * 1024;
 
+/// Longest gap between restored messages that is written as empty records. A longer one is cheaper as a command.
+const HOLES_MAX: u64 = 128;
+
 /// Latest time stamp of a restored message: in the year 2116, so that ages and TTLs can be added to it.
 const TS_NS_MAX: i64 = 1 << 62;
 
@@ -78,6 +81,7 @@ pub fn read_saved_state(bytes: &[u8], last: u64) -> Result<SavedState, ApiError>
         && last <= Seq::LIMIT.0
         && state.late_ttl_seq <= last
         && is_identity(&history.origin)
+        && is_identity(&history.restored_from)
         && (state.ids.iter()).all(|id| (1..=last).contains(&id.seq) && id.id.len() <= HEADER_BYTES_MAX);
     // A position comes from a header that any publisher can set, so a bad one must not make a backup useless.
     (state.sources).retain(|at| !at.key.is_empty() && at.seq <= Seq::LIMIT.0 && is_identity(&at.identity));
@@ -132,6 +136,11 @@ impl StreamGroup {
     pub fn pack_head(&mut self, packer: &mut Packer, consumers: bool, now: Now) -> (StreamState, Snapshot) {
         let (mut state, snapshot) = self.pin();
         let mut saved = self.saved_state(consumers, false, now);
+        let history = History {
+            restored_from: self.identity(),
+            ..self.history().clone()
+        };
+        saved.history = history.encode();
         // The archive leaves out the messages that its consumers have finished, since nothing would remove them.
         let released = saved.released.as_chunks().0.iter();
         let released: Vec<Seq> = released
@@ -217,16 +226,13 @@ impl StreamGroup {
 
     /// Stores a message whose sequence and subject were checked, and skips the sequences before it.
     fn append_restored(&mut self, entry: &Entry) -> Result<(), ApiError> {
-        let last = self.stream.overlay.last_seq;
         let (seq, ts_ns) = (Seq(entry.seq), entry.ts_ns.clamp(0, TS_NS_MAX));
         // Unlike a publish, a restore never exceeds the server's limit, which would refuse the other accounts.
         let storage = self.stream.config().storage;
         if stored_bytes(storage, entry) > self.stream.charge.room() {
             return Err(no_room(storage));
         }
-        if seq != last.next() {
-            self.skip_sequences(seq.previous(), ts_ns);
-        }
+        self.skip_before(seq, ts_ns);
         let (record_flags, ttl_s) = self.stream.restored_flags(&entry.headers);
         let record = NewRecord {
             seq,
@@ -249,6 +255,26 @@ impl StreamGroup {
         self.stream
             .add_in_flight(&entry.name, entry.headers.len(), entry.payload.len(), seq);
         Ok(())
+    }
+
+    /// Skips the sequences before the restored message `seq`.
+    pub(super) fn skip_before(&mut self, seq: Seq, ts_ns: i64) {
+        let last = self.stream.overlay.last_seq;
+        match seq.0.saturating_sub(last.next().0) {
+            0 => {}
+            1..=HOLES_MAX if last > Seq::ZERO => {
+                for seq in (last.next().0..seq.0).map(Seq) {
+                    self.batch.push(&NewRecord {
+                        seq,
+                        ts_ns,
+                        flags: flags::SKIP,
+                        ..NewRecord::default()
+                    });
+                    self.stream.mark_assigned(seq, ts_ns);
+                }
+            }
+            _ => self.skip_sequences(seq.previous(), ts_ns),
+        }
     }
 
     /// Stores the result of [`read_saved_state`], after the messages. With `has_earlier_peers`, only its last time stamp.

@@ -1,15 +1,15 @@
 //! A stream that continues from its saved state behaves like the one that was saved.
 
-use natterjack_formats::archive::{CONSUMERS, Packer, SAVED_STATE, Unpacker};
+use natterjack_formats::archive::{CONSUMERS, Entry, Packer, SAVED_STATE, Unpacker};
 use natterjack_jsapi::consumer::DeliverPolicy;
 use natterjack_jsapi::extensions::incoming::FillMessage;
 use natterjack_jsapi::json;
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource, StreamState};
-use natterjack_store::Seq;
+use natterjack_store::{LogIndex, Seq};
 use natterjack_tier::{MessageId, SourcePosition, StreamState as SavedState};
 use prost::Message as _;
 
-use super::sourced::copy_all;
+use super::sourced::{copy_all, payloads};
 use super::{SECOND, World};
 use crate::stream::Incoming;
 use crate::{Command, pack_messages, read_saved_state};
@@ -163,6 +163,60 @@ fn a_source_does_not_copy_again_what_it_has_removed() {
         assert_eq!(new.group.state().messages, 1);
         assert_eq!(new.group.store().last_for(b"s.b"), Some(Seq(2)));
     }
+}
+
+#[test]
+fn a_running_source_copies_only_what_is_new_in_a_restored_origin() {
+    let sourcing = |config: &mut StreamConfig| {
+        config.sources = vec![StreamSource {
+            name: "ORIGIN".into(),
+            ..StreamSource::default()
+        }];
+    };
+    for (copied_before, is_same_stream) in [(false, true), (true, true), (true, false)] {
+        let (mut origin, mut world) = (World::new(|_| {}), World::new(sourcing));
+        origin.publish("s.a", "copied");
+        copy_all(&mut world, &mut origin);
+        origin.publish("s.a", "saved");
+        origin.group.stream.created.0 += i64::from(!is_same_stream);
+        let (mut restored, _) = through_backup(&mut origin, SECOND, |_| {});
+        origin.group.stream.created.0 -= i64::from(!is_same_stream);
+        restored.group.stream.created.0 += SECOND.cast_signed();
+        origin.publish("s.a", "lost");
+        if copied_before {
+            copy_all(&mut world, &mut origin);
+        }
+        restored.publish("s.a", "new");
+        copy_all(&mut world, &mut restored);
+        let mut expected = vec!["copied", "saved"];
+        expected.extend(copied_before.then_some("lost"));
+        // The backup of another stream has other messages.
+        expected.extend(["copied", "saved"].iter().filter(|_| !is_same_stream));
+        expected.push("new");
+        let copies = payloads(&mut world);
+        assert_eq!(Vec::from_iter(copies.iter().map(|(_, text)| text)), expected);
+    }
+}
+
+#[test]
+fn the_gaps_of_a_restore_do_not_wait_for_each_other() {
+    let mut world = World::new(|_| {});
+    for seq in (1..=20).map(|n| n * 1000) {
+        let entry = Entry {
+            name: b"s.a".to_vec(),
+            ts_ns: 1,
+            seq,
+            headers: Vec::new(),
+            payload: Vec::new(),
+        };
+        world.group.unpack_message(&entry).unwrap();
+    }
+    let mut proposed = 0;
+    while let Some(proposal) = world.group.take_proposal(world.now) {
+        proposed += 1;
+        world.group.proposed(LogIndex(1000 + proposed), proposal);
+    }
+    assert_eq!(proposed, 40);
 }
 
 #[test]

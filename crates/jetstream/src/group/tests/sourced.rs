@@ -56,7 +56,7 @@ pub(super) fn copy_all(world: &mut World, origin: &mut World) {
     panic!("copying does not finish");
 }
 
-fn payloads(world: &mut World) -> Vec<(u64, String)> {
+pub(super) fn payloads(world: &mut World) -> Vec<(u64, String)> {
     let last = world.group.store().state().last_seq.0;
     let load = |seq| {
         let message = world.group.store().load(Seq(seq)).ok()?;

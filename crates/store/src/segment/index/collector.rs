@@ -8,6 +8,7 @@ use hashbrown::HashTable;
 use parking_lot::Mutex;
 
 use super::record_meta::RecordMeta;
+use super::rows::Rows;
 use super::sizes::RecordSize;
 use crate::ids::Seq;
 use crate::record::{self, RecordView};
@@ -141,8 +142,8 @@ impl SubjectTable {
         self.order.iter().map(entry)
     }
 
-    /// Returns the slot and metadata of every record; empty unless all records have metadata.
-    pub(super) fn metas(&self) -> Vec<(u32, RecordMeta)> {
+    /// Returns the row and metadata of every record; empty unless all records have metadata.
+    pub(super) fn metas(&self, rows: &Rows) -> Vec<(u32, RecordMeta)> {
         let SubjectCollector {
             entries,
             records,
@@ -158,21 +159,24 @@ impl SubjectTable {
         }
         let ranked = |(record, meta): (&(u32, u32), &RecordMeta)| {
             let subject = ranks[meta.subject as usize];
-            (record.1, RecordMeta { subject, ..*meta })
+            Some((
+                narrow(rows.find(record.1 as usize)?),
+                RecordMeta { subject, ..*meta },
+            ))
         };
-        records.iter().zip(metas).map(ranked).collect()
+        records.iter().zip(metas).filter_map(ranked).collect()
     }
 
-    /// Returns the size of the record in each of `slots` slots; empty unless all sizes are known.
-    pub(super) fn sizes(&self, slots: usize) -> Vec<RecordSize> {
+    /// Returns the size of the record in each of the `count` rows; empty unless all sizes are known.
+    pub(super) fn sizes(&self, rows: &Rows, count: usize) -> Vec<RecordSize> {
         let SubjectCollector { records, sizes, .. } = &self.subjects;
-        let mut by_slot = vec![RecordSize::default(); if sizes.len() == records.len() { slots } else { 0 }];
+        let mut by_row = vec![RecordSize::default(); if sizes.len() == records.len() { count } else { 0 }];
         for ((_, slot), size) in records.iter().zip(sizes) {
-            if let Some(entry) = by_slot.get_mut(*slot as usize) {
+            if let Some(entry) = rows.find(*slot as usize).and_then(|row| by_row.get_mut(row)) {
                 *entry = *size;
             }
         }
-        by_slot
+        by_row
     }
 
     /// The slots of the first subject, ascending, then those of the next.

@@ -24,7 +24,7 @@ pub(crate) struct RecordMeta {
 }
 
 impl RecordMeta {
-    /// Placeholder for a slot without a record.
+    /// Placeholder for a row without a record.
     const NONE: Self = Self {
         ts_ns: 0,
         stride: 0,
@@ -65,23 +65,23 @@ impl RecordMeta {
     }
 }
 
-/// Returns the number of entries written for `slots` slots.
-const fn entry_count(metas: &[(u32, RecordMeta)], slots: usize) -> usize {
-    if metas.is_empty() { 0 } else { slots }
+/// Returns the number of entries written for `rows` rows.
+const fn entry_count(metas: &[(u32, RecordMeta)], rows: usize) -> usize {
+    if metas.is_empty() { 0 } else { rows }
 }
 
 /// Size that [`encode`] writes, bytes.
-pub(super) const fn encoded_len(metas: &[(u32, RecordMeta)], slots: usize) -> usize {
-    4 + entry_count(metas, slots) * META_BYTES
+pub(super) const fn encoded_len(metas: &[(u32, RecordMeta)], rows: usize) -> usize {
+    4 + entry_count(metas, rows) * META_BYTES
 }
 
-/// Writes one entry for each of `slots` slots, in order, or none if `metas` is empty.
-pub(super) fn encode(metas: &[(u32, RecordMeta)], slots: usize, out: &mut Encoder) {
-    let count = entry_count(metas, slots);
+/// Writes one entry for each of `rows` rows, in order, or none if `metas` is empty.
+pub(super) fn encode(metas: &[(u32, RecordMeta)], rows: usize, out: &mut Encoder) {
+    let count = entry_count(metas, rows);
     out.len(count);
     let mut at = 0;
-    for (slot, meta) in metas {
-        while at < *slot {
+    for (row, meta) in metas {
+        while at < *row {
             RecordMeta::NONE.encode(out);
             at += 1;
         }
@@ -104,9 +104,9 @@ impl RecordMetas {
         (end <= content.len()).then(|| (Self(content.slice(4..end)), content.slice(end..)))
     }
 
-    /// Returns the metadata of the record in `slot`, if known.
-    pub(super) fn get(&self, slot: usize) -> Option<RecordMeta> {
-        let bytes = self.0.get(slot.checked_mul(META_BYTES)?..)?;
+    /// Returns the metadata of the record in `row`, if known.
+    pub(super) fn get(&self, row: usize) -> Option<RecordMeta> {
+        let bytes = self.0.get(row.checked_mul(META_BYTES)?..)?;
         RecordMeta::decode(bytes).filter(|meta| meta.subject != u32::MAX)
     }
 

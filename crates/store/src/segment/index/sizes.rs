@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::rows::Rows;
 use crate::log::{Storage, accounted};
 use crate::record::{ALIGN, BodySize, FIXED_BYTES, RecordView, flags};
 
@@ -52,13 +53,19 @@ impl RecordSize {
     }
 }
 
-/// The encoded sizes, by slot.
+/// The encoded sizes.
 #[derive(Debug, Clone)]
-pub(crate) struct RecordSizes(pub(super) Bytes);
+pub(crate) struct RecordSizes {
+    pub(super) rows: Rows,
+    pub(super) table: Bytes,
+}
 
 impl RecordSizes {
     pub(crate) fn get(&self, slot: usize) -> RecordSize {
-        let bytes = self.0.get(slot * 4..).and_then(<[u8]>::first_chunk);
+        let bytes = self
+            .rows
+            .find(slot)
+            .and_then(|row| self.table.get(row * 4..)?.first_chunk());
         RecordSize(bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes)))
     }
 }

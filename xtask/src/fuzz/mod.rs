@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: the search for bad requests against real servers, and libFuzzer on the parsers in `tests/fuzz`.
+//! `cargo xtask fuzz`: the searches with real servers, and libFuzzer on the parsers in `tests/fuzz`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -36,6 +36,13 @@ pub(crate) enum Search {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         given: Vec<String>,
     },
+    /// Random deployments that are backed up, restored, migrated, imported and exported under faults
+    #[command(disable_help_flag = true)]
+    Carry {
+        /// Options of the search; `--help` lists them
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        given: Vec<String>,
+    },
     /// Coverage-guided fuzzing of the parsers
     Parsers {
         /// Time per target, such as 30s, 10m or 1h
@@ -48,14 +55,28 @@ pub(crate) enum Search {
 
 pub(crate) fn run(workspace: &Workspace, search: &Search) -> Result<Outcome> {
     match search {
-        Search::Api { given } => api(workspace, given),
+        Search::Api { given } => with_servers(
+            workspace,
+            "api-search",
+            given,
+            given.iter().any(|word| word == "--peer"),
+        ),
+        Search::Carry { given } => {
+            crate::cargo::build(workspace, "natterjack")?;
+            with_servers(workspace, "carry-search", given, true)
+        }
         Search::Parsers { time, targets } => parsers(workspace, *time, targets),
     }
 }
 
-fn api(workspace: &Workspace, given: &[String]) -> Result<Outcome> {
-    let mut search = cluster::driver(workspace, "api-search")?;
-    if given.iter().any(|word| word == "--peer") {
+fn with_servers(
+    workspace: &Workspace,
+    program: &'static str,
+    given: &[String],
+    has_peer: bool,
+) -> Result<Outcome> {
+    let mut search = cluster::driver(workspace, program)?;
+    if has_peer {
         let peer = venv::nats_server(workspace)?.map_err(|why| anyhow!("no nats-server: {why}"))?;
         search.env("NATS_PEER", std::path::absolute(peer)?);
     }

@@ -25,8 +25,8 @@ const SLOW_PACKAGES: [(&str, &str); 4] = [
     ("natterjack-jetstream-server", "crates/jetstream-server"),
     ("natterjack-peers", "crates/peers"),
 ];
-/// The same for single programs: clusters under faults, crashes at every write, and the searches of the API.
-const SLOW_PROGRAMS: [&str; 4] = ["api-search", "cluster", "crash", "search"];
+/// The same for single programs: clusters under faults, crashes at every write, and the searches with real servers.
+const SLOW_PROGRAMS: [&str; 5] = ["api-search", "carry", "cluster", "crash", "search"];
 
 /// A test executable.
 #[derive(Debug, Clone)]

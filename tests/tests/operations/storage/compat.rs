@@ -420,6 +420,25 @@ async fn restored_streams_keep_their_ids_gap_and_inherited_pieces() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn a_sparse_stream_opens_whole_and_its_source_continues() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("4a1fa3be/sparse.tar.xz")).await?;
+    let client = server.client().await?;
+    assert_eq!(digest(&client, "S", 1..=1100).await?.0, 3);
+    natterjack_tests::patient::publish(&client, "s.new", &[], "new".into()).await?;
+    let copy = eventually("the copy", LED, || async {
+        let mut copy = api(&client, "STREAM.MSG.GET.COPY", r#"{"last_by_subj":"s.new"}"#).await?;
+        Ok(copy["message"]["seq"].take().as_u64())
+    });
+    assert_eq!(copy.await?, 6);
+    assert!(!server.log()?.contains("damage"));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

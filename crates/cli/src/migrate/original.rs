@@ -9,10 +9,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use natterjack_jsapi::extensions::incoming::INCOMING;
 use natterjack_jsapi::extensions::tier::RESTORING;
-use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamSource};
 use natterjack_jsapi::{errors, versioning};
 use serde_json::{Map, Value, json};
 
+use super::origins::source_info;
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
 use crate::session::is_api_error;
 use crate::typed::from_value;
@@ -157,13 +158,16 @@ impl Original {
         self.config().metadata.contains_key(RESTORING)
     }
 
-    /// Makes its sources start after their `positions`, where those are known. That counts for a source of which the stream
-    /// has no message left.
+    /// Makes its sources in the same account start after their `positions`, or else after their last copy. That counts for a
+    /// source whose origin has another identity, or of which the stream has no message left.
     pub(super) fn start_sources_after(&mut self, positions: &[Option<u64>]) {
+        let last_copy = |source: &StreamSource| source_info(&self.info, source).map_or(0, |info| info.seq);
+        let known = self.info.config.sources.iter().zip(positions);
+        let positions = Vec::from_iter(known.map(|(source, at)| at.unwrap_or(0).max(last_copy(source))));
         let sources = self.open_config.get_mut("sources").and_then(Value::as_array_mut);
         for (source, position) in sources.into_iter().flatten().zip(positions) {
             // A source with a consumer of its own takes no start.
-            if let (Some(source), Some(position @ 1..)) = (source.as_object_mut(), *position)
+            if let (Some(source), 1..) = (source.as_object_mut(), position)
                 && !source.contains_key("consumer")
             {
                 let start = source.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use natterjack_jsapi::stream::{Discard, SourceInfo, StreamConfig, StreamSource};
+use natterjack_jsapi::stream::{Discard, SourceInfo, StreamConfig, StreamInfo, StreamSource};
 use natterjack_subject::collides;
 
 use super::original::{Original, Originals};
@@ -106,6 +106,16 @@ fn fed_streams(originals: &Originals, chosen: impl Fn(&Original) -> bool) -> BTr
     }
 }
 
+/// What `stream` reports of its `source`, unless that is external.
+pub(super) fn source_info<'a>(stream: &'a StreamInfo, source: &StreamSource) -> Option<&'a SourceInfo> {
+    stream.sources.iter().find(|info| {
+        (&info.name, &info.filter_subject) == (&source.name, &source.filter_subject)
+            && info.external.is_none()
+            && source.external.is_none()
+            && info.subject_transforms == source.subject_transforms
+    })
+}
+
 /// For each source of `original`: the last sequence that it has copied, 0 if that cannot be known, or `None` if it may
 /// become known. nats-server reports only the lag, which counts if the origin has been heard from since it
 /// became quiet.
@@ -125,15 +135,10 @@ pub(super) fn source_positions<'a>(
         && (u64::try_from(config.max_msgs).is_ok_and(|max| max > 0 && state.messages >= max)
             || u64::try_from(config.max_bytes).is_ok_and(|max| max > 0 && state.bytes >= max / 2));
     config.sources.iter().map(move |source| {
-        let is_source = |info: &&SourceInfo| {
-            (&info.name, &info.filter_subject) == (&source.name, &source.filter_subject)
-                && info.external.is_none()
-                && info.subject_transforms == source.subject_transforms
-        };
         if is_fed || may_refuse {
             return Some(0);
         }
-        let info = original.info.sources.iter().find(is_source)?;
+        let info = source_info(&original.info, source)?;
         let is_heard = u64::try_from(info.active.0).is_ok_and(|ns| Duration::from_nanos(ns) < quiet_for);
         let is_caught_up =
             info.lag == 0 && info.error.is_none() && is_heard && !growing.contains(&*source.name);

@@ -18,7 +18,6 @@ use crate::migrate::origins::{copies_first, source_positions};
 use crate::migrate::side::{Side, concurrently, retry};
 use crate::migrate::tally::Tally;
 use crate::stream::restore::Backup;
-use crate::stream::restored::removes_messages;
 use crate::stream::snapshot::Download;
 use crate::stream::unpacked::UnpackedSize;
 
@@ -56,12 +55,9 @@ pub(super) async fn transfer(
     tally: &Tally,
 ) -> anyhow::Result<()> {
     let mut originals = settled.clone();
-    // nats-server restores no positions of sources, and would copy again what the stream has removed.
-    for original in originals
-        .values_mut()
-        .filter(|original| removes_messages(original.config()))
-    {
-        let positions: Vec<_> = source_positions(original, settled, quiet_for).collect();
+    // nats-server takes a restored origin for a new one, and restores no positions of sources.
+    for original in originals.values_mut() {
+        let positions = Vec::from_iter(source_positions(original, settled, quiet_for));
         original.start_sources_after(&positions);
     }
     account.clear(originals.clone()).await?;

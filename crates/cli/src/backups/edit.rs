@@ -175,15 +175,9 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     let state = restored_state(&report, &backup.meta, renumbers);
     if let Some(target) = target {
         let meta = build_meta(args, &backup, &state, obfuscator.as_mut())?;
-        let mut head = state.clone();
-        if !renumbers {
-            head["first_seq"] = report.state.first_seq.into();
-        }
-        // It refers to sequences, and has names and message ids in plain text.
-        let is_valid = !renumbers && obfuscator.is_none() && head["last_seq"] == report.state.last_seq;
-        if let Some(saved_state) = saved_state.filter(|_| is_valid) {
-            head[SAVED_STATE] = saved_state;
-        }
+        // The saved state has names and message ids in plain text.
+        let saved_state = saved_state.filter(|_| obfuscator.is_none());
+        let head = archive_state(state.clone(), &report, saved_state, renumbers);
         // Write the key file first: without it the names in the copy cannot be recovered.
         if let Some(obfuscator) = &obfuscator {
             obfuscator.save(dir, args.non_empty("obfuscation-key"))?;
@@ -218,6 +212,17 @@ fn restored_state(report: &Report, meta: &Value, renumbers: bool) -> Value {
     json!({
         "messages": report.kept, "bytes": report.bytes, "first_seq": first, "last_seq": last, "consumer_count": report.consumers[0],
     })
+}
+
+/// The first entry of the copy's archive. The original's saved state holds as long as the sequences do.
+fn archive_state(mut state: Value, report: &Report, saved: Option<Value>, renumbers: bool) -> Value {
+    if !renumbers {
+        state["first_seq"] = report.state.first_seq.into();
+    }
+    if let Some(saved) = saved.filter(|_| !renumbers && state["last_seq"] == report.state.last_seq) {
+        state[SAVED_STATE] = saved;
+    }
+    state
 }
 
 /// Builds the copy's `backup.json`.

@@ -162,19 +162,23 @@ async fn search(session: &Session, request: &Value) -> anyhow::Result<Vec<SavedS
     bail!("the server has not listed the tier in time; a longer --timeout may help")
 }
 
+const COLUMNS: [&str; 5] = ["Account", "Stream", "ID", "Saved Seq", "Saved Time"];
+
+fn cells(saved: &SavedStream) -> [Cell; 5] {
+    [
+        Cell::from(&saved.account),
+        Cell::from(&saved.stream),
+        Cell::from(&saved.id),
+        Cell::from(saved.saved_seq),
+        Cell::time(saved.saved_time),
+    ]
+}
+
 fn print_streams(session: &Session, title: &str, streams: &[SavedStream]) -> anyhow::Result<()> {
     if streams.is_empty() && !session.out.json {
         return Ok(outln!(session, "No {title}")?);
     }
-    let mut table = Table::new(title, &["Account", "Stream", "ID", "Saved Seq", "Saved Time"]);
-    for saved in streams {
-        table.row([
-            Cell::from(&saved.account),
-            Cell::from(&saved.stream),
-            Cell::from(&saved.id),
-            Cell::from(saved.saved_seq),
-            Cell::time(saved.saved_time),
-        ]);
-    }
+    let mut table = Table::new(title, &COLUMNS);
+    streams.iter().for_each(|saved| table.row(cells(saved)));
     session.out.table(&table)
 }

@@ -76,21 +76,14 @@ fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
     if streams.is_empty() && !session.out.json {
         return Ok(outln!(session, "No Restored Streams")?);
     }
-    let columns = ["Account", "Stream", "ID", "Saved Seq", "Saved Time", "Result"];
-    let mut table = Table::new("Restored Streams", &columns);
+    let mut table = Table::new("Restored Streams", &[&super::COLUMNS[..], &["Result"]].concat());
     for saved in streams {
-        table.row([
-            Cell::from(&saved.account),
-            Cell::from(&saved.stream),
-            Cell::from(&saved.id),
-            Cell::from(saved.saved_seq),
-            Cell::time(saved.saved_time),
-            Cell::from(if saved.existed {
-                "already there"
-            } else {
-                "restored"
-            }),
-        ]);
+        let result = if saved.existed {
+            "already there"
+        } else {
+            "restored"
+        };
+        table.row(super::cells(saved).into_iter().chain([Cell::from(result)]));
     }
     session.out.table(&table)?;
     if streams.iter().any(|saved| saved.inherited) {

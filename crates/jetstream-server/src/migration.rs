@@ -95,8 +95,8 @@ fn has_limits(config: &StreamConfig) -> bool {
     limits.iter().any(|limit| *limit > 0) || config.max_age.as_u64() > 0 || config.allow_msg_ttl
 }
 
-/// Imports a stream's positions in its sources, and waits for a checkpoint. The checkpoint makes them durable, and lets
-/// a cluster read this copy's last sequence.
+/// Imports a stream's positions in its sources, and waits for a checkpoint. That lets a cluster
+/// read this copy's last sequence.
 async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
     let imported = stream.ask(|reply| ArchiveRequest::ImportSources(sources, reply));
     imported.await.ok_or(errors::STREAM_NOT_FOUND)?;

@@ -165,6 +165,9 @@ impl StreamCopy {
         if !transfer.run(pass).await? {
             return self.discard(&sides.new, name, "differs from its copy").await;
         }
+        if pass == Pass::Final {
+            transfer.copy_saved_state().await?;
+        }
         let count = |state: &StreamState| state.consumer_count;
         if let Some((positions, infos)) = positions {
             self.consumers.define(&sides.new, name, &infos).await?;

@@ -11,6 +11,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::try_join;
 use natterjack_jsapi::extensions::incoming::{FillMessage, Span};
 use natterjack_jsapi::stream::{Retention, StreamInfo, StreamState};
+use serde_json::json;
 
 use super::consumers;
 use super::dropped::{allowance, vanished, vanished_count};
@@ -21,6 +22,7 @@ use super::side::{REQUESTS_MAX, Side, Temporary, concurrently};
 use super::tally::Tally;
 use super::writer::Writer;
 use crate::stream::restored::replaces_messages;
+use crate::stream::snapshot::Download;
 use crate::view::human::plural;
 use crate::view::output::log;
 
@@ -222,6 +224,23 @@ impl<'a> Transfer<'a> {
             self.writer.set_range(state).await?;
         }
         Ok(true)
+    }
+
+    /// Copies what removed messages have left behind in a closed original: their ids, ended schedules and positions in sources.
+    /// Only Natterjack tells that.
+    pub(super) async fn copy_saved_state(&mut self) -> anyhow::Result<()> {
+        let state = &self.original.state;
+        if self.old.is_nats_server || state.messages == state.last_seq {
+            return Ok(());
+        }
+        let download = Download::start(&self.old.session, self.name(), json!({"no_consumers": true})).await?;
+        match download.read(|contents| Ok(contents.state)).await? {
+            Some((last_seq, saved)) if last_seq == self.writer.state.last_seq => {
+                self.writer.adopt(&saved).await
+            }
+            // Its schedules or markers have written on. The copy then derives the state from its messages.
+            _ => Ok(()),
+        }
     }
 
     /// Fails unless the old side can read the first of the `missing` messages, which it has by its inventory.

@@ -111,6 +111,17 @@ impl<'a> Writer<'a> {
         Ok(true)
     }
 
+    /// Gives the copy the saved state of its original, which must end at the same sequence.
+    pub(super) async fn adopt(&mut self, state: &[u8]) -> anyhow::Result<()> {
+        let mut offset = 0;
+        for part in state.chunks(self.room() / 4 * 3).chain([&[][..]]) {
+            self.send(|fill| (fill.is_state, fill.offset, fill.part.0) = (true, offset, part.to_vec()))
+                .await?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
+
     /// Whether the copy has exactly `messages` between the first and the last of them.
     pub(super) async fn has(&mut self, messages: Vec<FillMessage>) -> anyhow::Result<bool> {
         for run in runs(messages, DIGEST_BYTES_MAX, encoded_size) {

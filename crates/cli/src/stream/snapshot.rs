@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Chain, Cursor, Read};
 
 use anyhow::{Context as _, anyhow};
+use data_encoding::BASE64;
 use natterjack_client::{Message, Subscription};
-use natterjack_formats::archive::{CONSUMERS, Entry, Unpacker, s2};
+use natterjack_formats::archive::{CONSUMERS, Entry, SAVED_STATE, STATE, Unpacker, s2};
 use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, Delivery, Sequences};
 use natterjack_jsapi::consumer::ConsumerConfig;
 use serde_json::Value;
@@ -120,6 +121,8 @@ pub(crate) type SavedConsumers = BTreeMap<String, (ConsumerConfig, ConsumerState
 
 /// A snapshot that was read up to its messages.
 pub(crate) struct Contents<R: Read> {
+    /// The last sequence, and the saved state that Natterjack adds.
+    pub(crate) state: Option<(u64, Vec<u8>)>,
     pub(crate) consumers: SavedConsumers,
     /// `None` for the tar file of nats-server before 2.15, whose messages are not read.
     pub(crate) messages: Option<Messages<R>>,
@@ -147,13 +150,17 @@ impl<R: Read> Contents<R> {
         if magic != *b"NATSARC" {
             let consumers = read_tar(s2::Reader::new(from))?;
             return Ok(Self {
+                state: None,
                 consumers,
                 messages: None,
             });
         }
-        let (mut rest, mut consumers) = (Unpacker::new(from), BTreeMap::new());
+        let (mut rest, mut consumers, mut state) = (Unpacker::new(from), BTreeMap::new(), None);
         let first = loop {
             match rest.next_entry()? {
+                Some(entry) if entry.seq == 0 && entry.name == STATE.as_bytes() => {
+                    state = saved_state(&serde_json::from_slice(&entry.payload)?);
+                }
                 Some(entry) if entry.seq == 0 => {
                     if let Some(name) = String::from_utf8_lossy(&entry.name).strip_prefix(CONSUMERS) {
                         let saved: Value = serde_json::from_slice(&entry.payload)?;
@@ -166,8 +173,17 @@ impl<R: Read> Contents<R> {
             }
         };
         let messages = Some(Messages { first, rest });
-        Ok(Self { consumers, messages })
+        Ok(Self {
+            state,
+            consumers,
+            messages,
+        })
     }
+}
+
+fn saved_state(json: &Value) -> Option<(u64, Vec<u8>)> {
+    let saved = BASE64.decode(json[SAVED_STATE].as_str()?.as_bytes()).ok()?;
+    Some((json["last_seq"].as_u64()?, saved))
 }
 
 fn parse_state(json: &Value) -> Option<ConsumerState> {

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use natterjack_jsapi::ApiError;
+use natterjack_jsapi::{ApiError, GoTime};
 use natterjack_store::{EntryBody, Message, Seq, seeded};
 use natterjack_subject::FilterSet;
 use natterjack_subject::names::name_hash;
@@ -24,6 +24,11 @@ const PAGE_MESSAGES_MAX: usize = 256;
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Retry delay while the open batch is full or the stream is sealed, nanoseconds.
 const BUSY_RETRY_DELAY_NS: u64 = 5_000_000;
+
+/// The [identity](StreamGroup::identity) of a stream that was `created` then.
+pub(super) fn identity_of(created: GoTime) -> String {
+    name_hash(&created.to_string(), 8)
+}
 
 impl StreamGroup {
     /// Keys of the origins that this stream copies.
@@ -221,7 +226,7 @@ impl StreamGroup {
     /// sources recognize their origin after an import or export.
     #[must_use]
     pub fn identity(&self) -> String {
-        name_hash(&self.stream.created.to_string(), 8)
+        identity_of(self.stream.created)
     }
 
     /// The identity for a source that has stored `known`. Earlier versions used another hash; a source that stored it

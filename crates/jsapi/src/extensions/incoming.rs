@@ -139,6 +139,9 @@ go_struct! {
         offset: u64 => "offset", omit;
         /// A leading part of a payload that does not fit into one request. Nothing else is done.
         part: Base64 => "part", omit;
+        /// Whether the parts are the saved state in a snapshot of the original, which ends at `after`. A request without
+        /// a part adopts it. Nothing else is done.
+        is_state: bool => "state", omit;
         /// Moves these consumers. Nothing else is done.
         positions: Vec<ConsumerPosition> => "positions", omit;
         /// Appends these messages.

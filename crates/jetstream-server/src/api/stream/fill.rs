@@ -30,6 +30,9 @@ impl StreamApiRequest {
                 .max_payload_bytes;
             let limit = max_payload(of_server, &self.account.account, None);
             let digest = fill.digest.take();
+            if fill.is_state && self.account.jetstream.host.restores_partly(&task.cx.stream) {
+                return Ok((None, FillWait::Nothing));
+            }
             Ok((digest, task.cx.group.fill(fill, limit, time::now())?))
         });
         let (digest, wait) = match queued {

@@ -44,7 +44,7 @@ pub(crate) enum ArchiveRequest {
         reply: Reply<()>,
     },
     /// Stores the stream's positions in its sources.
-    ImportSources(SourcesState, Reply<bool>),
+    ImportSources(SourcesState, Reply<()>),
     /// Whether the stream has no entries in flight.
     IsSettled(Reply<bool>),
     AppliedIndex(Reply<LogIndex>),
@@ -99,7 +99,10 @@ impl Job<ServerHost> for ArchiveRequest {
                 group.take_files(last_seq, last_ts_ns, consumers);
                 reply.done();
             }
-            Self::ImportSources(sources, reply) => reply.send(group.take_sources_state(sources)),
+            Self::ImportSources(sources, reply) => {
+                group.take_sources_state(sources);
+                reply.done();
+            }
             Self::IsSettled(reply) => reply.send(group.is_settled()),
             Self::AppliedIndex(reply) => reply.send(group.applied()),
             Self::Checkpoint(index, reply) => reply.send(checkpoint(group, index)),

@@ -343,6 +343,18 @@ impl DecodedConsumer {
         is_in_range(&state).then_some(Self { config, state, start })
     }
 
+    /// Moves the ack floor up to the message before `first_seq`, the first in the archive. nats-server ignores a state with a lower
+    /// one, and delivers everything again. Returns whether it was lower.
+    pub(crate) fn raise_floor(&mut self, first_seq: u64) -> bool {
+        let (state, floor) = (&mut self.state, first_seq.saturating_sub(1));
+        let is_unaffected = state.pending.first().is_none_or(|first| first.sseq > floor);
+        let is_lower = state.floor.stream < floor && floor < state.delivered().stream && is_unaffected;
+        if is_lower {
+            state.floor.stream = floor;
+        }
+        is_lower
+    }
+
     pub(crate) fn write(&self, now: Now) -> Vec<u8> {
         encode(&self.state, &self.config, self.start.as_ref(), now)
     }

@@ -13,7 +13,7 @@ use natterjack_store::Seq;
 use natterjack_subject::routable::Routable;
 use natterjack_subject::{Filter, FilterSet};
 
-use super::TS_NS_MAX;
+use super::{SAVED_STATE_BYTES_MAX, TS_NS_MAX, read_saved_state};
 use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::consumer::starting_point;
@@ -114,8 +114,24 @@ impl StreamGroup {
         }
         check_bounds(&fill)?;
         let size_max = max_payload.saturating_add(ADDED_HEADER_BYTES);
-        if !self.join_parts(&mut fill, size_max)? {
+        let parts_max = if fill.is_state {
+            SAVED_STATE_BYTES_MAX
+        } else {
+            size_max
+        };
+        let Some(parts) = self.join_parts(&mut fill, parts_max)? else {
             return Ok(FillWait::Nothing);
+        };
+        if fill.is_state {
+            let state = read_saved_state(&parts, fill.after)?.into_entry(false);
+            let command = Command::Restored(Box::new(state));
+            return Ok(FillWait::Command {
+                command,
+                has_more: false,
+            });
+        }
+        if let Some(first) = fill.messages.first_mut() {
+            first.data.0.splice(..0, parts);
         }
         if !fill.positions.is_empty() {
             self.move_consumers(&fill.positions, now)?;
@@ -149,8 +165,8 @@ impl StreamGroup {
         Ok(FillWait::Command { command, has_more })
     }
 
-    /// Keeps the request's part, or puts the kept parts before its first payload. Returns `false` in the former case.
-    fn join_parts(&mut self, fill: &mut Fill, size_max: usize) -> Result<bool, ApiError> {
+    /// Keeps the request's part, or returns the kept ones if it has none.
+    fn join_parts(&mut self, fill: &mut Fill, size_max: usize) -> Result<Option<Vec<u8>>, ApiError> {
         let mut parts = std::mem::take(&mut self.payload_parts);
         if fill.offset == 0 {
             parts = Vec::new();
@@ -164,12 +180,9 @@ impl StreamGroup {
             }
             parts.append(&mut fill.part.0);
             self.payload_parts = parts;
-            return Ok(false);
+            return Ok(None);
         }
-        if let Some(first) = fill.messages.first_mut() {
-            first.data.0.splice(..0, parts);
-        }
-        Ok(true)
+        Ok(Some(parts))
     }
 
     fn append_incoming(&mut self, messages: Vec<FillMessage>, size_max: usize) -> Result<(), ApiError> {

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use natterjack_formats::archive::{CONSUMERS, Entry, Packer, SAVED_STATE, STATE};
-use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, SourcesState};
+use natterjack_formats::filestore::{ConsumerMeta, ConsumerState, Position, SourcesState};
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::errors;
@@ -17,14 +17,15 @@ use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::FilterSet;
 use natterjack_subject::routable::Routable;
-use natterjack_tier::{SavedConsumer, StreamState as SavedState};
+use natterjack_tier::{SavedConsumer, SourcePosition, StreamState as SavedState};
 use prost::Message as _;
 
 pub use self::incoming::FillWait;
 use super::StreamGroup;
+use super::upstream::identity_of;
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::clamp_replicas;
+use crate::consumer::{DecodedConsumer, clamp_replicas};
 use crate::history::{History, Note};
 use crate::limits::HEADER_BYTES_MAX;
 use crate::restore::{no_room, stored_bytes};
@@ -60,7 +61,10 @@ impl Unpacking {
 }
 
 fn encode_saved_state(saved: SavedState) -> Vec<u8> {
-    let mut saved = saved.into_entry(false);
+    let mut saved = SavedState {
+        created_ns: saved.created_ns,
+        ..saved.into_entry(false)
+    };
     if saved.encoded_len() > SAVED_STATE_BYTES_MAX {
         // Only millions of schedules take that much. A restore then finds them by their messages.
         saved.schedules = None;
@@ -136,11 +140,6 @@ impl StreamGroup {
     pub fn pack_head(&mut self, packer: &mut Packer, consumers: bool, now: Now) -> (StreamState, Snapshot) {
         let (mut state, snapshot) = self.pin();
         let mut saved = self.saved_state(consumers, false, now);
-        let history = History {
-            restored_from: self.identity(),
-            ..self.history().clone()
-        };
-        saved.history = history.encode();
         // The archive leaves out the messages that its consumers have finished, since nothing would remove them.
         let released = saved.released.as_chunks().0.iter();
         let released: Vec<Seq> = released
@@ -162,6 +161,9 @@ impl StreamGroup {
         packer.add(STATE.as_bytes(), now.wall_ns, 0, &[], &json);
         for SavedConsumer { name, json } in consumers {
             let name = format!("{CONSUMERS}{name}");
+            let raised = DecodedConsumer::read(&json)
+                .and_then(|mut consumer| consumer.raise_floor(state.first_seq).then(|| consumer.write(now)));
+            let json = raised.unwrap_or(json);
             packer.add(name.as_bytes(), now.wall_ns, 0, &[], &json);
         }
         (state, snapshot)
@@ -278,8 +280,14 @@ impl StreamGroup {
     }
 
     /// Stores the result of [`read_saved_state`], after the messages. With `has_earlier_peers`, only its last time stamp.
-    pub fn unpack_state(&mut self, state: SavedState, has_earlier_peers: bool) {
+    pub fn unpack_state(&mut self, mut state: SavedState, has_earlier_peers: bool) {
         self.unpacking.go_on();
+        let mut history = History::decode(&state.history).unwrap_or_default();
+        history.restored_from = match state.created_ns {
+            0 => String::new(),
+            created_ns => identity_of(GoTime(created_ns)),
+        };
+        state.history = history.encode();
         if state.last_seq > self.stream.overlay.last_seq.0 {
             self.skip_sequences(Seq(state.last_seq), state.last_ts_ns);
         }
@@ -370,28 +378,47 @@ impl StreamGroup {
         })
     }
 
-    /// Imports source positions from nats-server's files; call once all messages are applied. Returns whether a
-    /// position differs from the message headers. In that case only a checkpoint makes it durable.
-    pub fn take_sources_state(&mut self, file: SourcesState) -> bool {
-        let is_current = file.next_seq > self.state().last_seq;
-        let mut has_changed = false;
-        for (key, at) in file.positions {
-            let is_later = self.stream.origins.get(&key).is_none_or(|known| {
+    /// Imports what nats-server's files have of the saved state; call once all messages are applied.
+    pub fn take_sources_state(&mut self, file: SourcesState) {
+        let (is_current, origins) = (file.next_seq > self.state().last_seq, &self.stream.origins);
+        let is_later = |(key, at): &(String, Position)| {
+            let is_later = |known: &Position| {
                 if known.identity == at.identity {
                     known.seq < at.seq
                 } else {
                     is_current
                 }
-            });
-            if is_later && (1..=Seq::LIMIT.0).contains(&at.seq) {
-                self.stream.origins.insert(key, at);
-                has_changed = true;
-            }
+            };
+            origins.get(key).is_none_or(is_later) && (1..=Seq::LIMIT.0).contains(&at.seq)
+        };
+        let position = |(key, Position { seq, identity })| SourcePosition { key, seq, identity };
+        let state = SavedState {
+            sources: file
+                .positions
+                .into_iter()
+                .filter(is_later)
+                .map(position)
+                .collect(),
+            // The stream has derived these from its messages.
+            ids: Vec::new(),
+            schedules: None,
+            late_ttl_seq: 0,
+            starts_at_one: false,
+            // Earlier entries have these.
+            config: Vec::new(),
+            created_ns: 0,
+            last_seq: 0,
+            last_ts_ns: 0,
+            consumers: Vec::new(),
+            // nats-server has no gaps, tiers or uncommitted removals.
+            history: String::new(),
+            released: Vec::new(),
+            damaged: 0,
+            has_offloaded: false,
+            restored_ns: 0,
+        };
+        if !state.sources.is_empty() {
+            self.propose_in_order(&Command::Restored(Box::new(state)), None);
         }
-        if has_changed {
-            // Propose a no-op, so that checkpoints from its index on include the positions.
-            self.propose_in_order(&Command::Expire { ranges: Vec::new() }, None);
-        }
-        has_changed
     }
 }

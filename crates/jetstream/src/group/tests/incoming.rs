@@ -225,6 +225,37 @@ fn a_source_continues_after_its_position_even_after_a_restart() {
 }
 
 #[test]
+fn a_saved_state_comes_in_parts_and_must_fit_the_messages() {
+    let mut world = World::new(incoming);
+    world.fill(|fill| fill.last_seq = 3).unwrap();
+    let id = vec![b'x'; 3 * MAX_PAYLOAD];
+    for last_seq in [4, 3] {
+        let (id, ts_ns) = (id.clone(), world.now.wall_ns);
+        let state = natterjack_tier::StreamState {
+            last_seq,
+            ids: vec![natterjack_tier::MessageId { id, seq: 2, ts_ns }],
+            ..Default::default()
+        };
+        let mut offset = 0;
+        for part in prost::Message::encode_to_vec(&state).chunks(MAX_PAYLOAD) {
+            world
+                .fill(|fill| (fill.is_state, fill.offset, fill.part.0) = (true, offset, part.to_vec()))
+                .unwrap();
+            offset += part.len() as u64;
+        }
+        let adopted = world.fill(|fill| (fill.is_state, fill.offset) = (true, offset));
+        assert_eq!(adopted.is_ok(), last_seq == 3);
+    }
+    world.open();
+    let id = String::from_utf8(id).unwrap();
+    assert!(
+        world
+            .publish_with("s.a", "again", &[("Nats-Msg-Id", &id)])
+            .contains("duplicate")
+    );
+}
+
+#[test]
 fn a_payload_may_come_in_parts() {
     let mut world = World::new(incoming);
     let mut send =

@@ -119,6 +119,27 @@ fn a_consumer_keeps_its_last_messages_and_hidden_ones_are_left_out() {
 }
 
 #[test]
+fn no_archived_ack_floor_lies_before_the_first_message() {
+    let mut world = World::new(|_| {});
+    let id = world.consumer("c", |_| {});
+    for text in ["removed", "held", "held"] {
+        world.publish("s.a", text);
+    }
+    world.command(Command::Delete { seq: 1, erase: false });
+    assert_eq!(world.pull(id, "2").len(), 2);
+    let mut packer = Packer::default();
+    world.group.pack_head(&mut packer, true, world.now);
+    let archive = packer.finish();
+    let mut unpacker = Unpacker::new(archive.as_slice());
+    unpacker.next_entry().unwrap();
+    let consumer = String::from_utf8(unpacker.next_entry().unwrap().unwrap().payload).unwrap();
+    assert!(
+        consumer.contains(r#""ack_floor":{"consumer_seq":0,"stream_seq":1}"#),
+        "{consumer}"
+    );
+}
+
+#[test]
 fn a_job_whose_removal_is_not_committed_is_not_in_the_backup() {
     for is_in_flight in [false, true] {
         let mut world = World::new(queue);

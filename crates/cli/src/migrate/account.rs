@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 
+use super::continuity::Continuity;
 use super::copy::{self, Sides, StreamCopy};
 use super::original::{Original, Originals};
 use super::origins::{copies_first, still_growing};
@@ -24,9 +25,13 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) const fn new(old: Side, new: Side, excluded: Vec<String>) -> Self {
+    pub(super) fn new(old: Side, new: Side, excluded: Vec<String>) -> Self {
         Self {
-            sides: Sides { old, new },
+            sides: Sides {
+                old,
+                new,
+                continuity: Continuity::default(),
+            },
             excluded,
             streams: BTreeMap::new(),
         }
@@ -38,6 +43,7 @@ impl Account {
 
     /// Takes `originals` as the streams to move, and deletes the copies of others.
     async fn select(&mut self, originals: Originals) -> anyhow::Result<()> {
+        self.sides.check_continuity().await?;
         let new = &self.sides.new;
         let mut others = new.stream_names().await?;
         others.retain(|name| !originals.contains_key(name) && !self.excluded.contains(name));
@@ -70,7 +76,7 @@ impl Account {
     pub(super) async fn prepare(&mut self, originals: Originals) -> anyhow::Result<u64> {
         self.select(originals).await?;
         let lags = self.each(REQUESTS_MAX, async |sides, original, copy| {
-            copy.prepare(&sides.new, original).await
+            copy.prepare(sides, original).await
         });
         Ok(lags.await?.into_iter().sum())
     }

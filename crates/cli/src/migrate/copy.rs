@@ -9,8 +9,9 @@ use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{errors, json};
 
 use super::consumers::{self, Consumers, Given, acks, pause};
+use super::continuity::{Continuity, LAST_SEQ, SERVER};
 use super::original::{Original, stream_info};
-use super::side::{Side, Temporary, found};
+use super::side::{Side, Temporary, found, retry};
 use super::tally::Tally;
 use super::transfer::{Pass, Transfer};
 use super::writer::Writer;
@@ -27,6 +28,14 @@ const LEADER_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct Sides {
     pub(super) old: Side,
     pub(super) new: Side,
+    pub(super) continuity: Continuity,
+}
+
+impl Sides {
+    /// Must precede the deletion of a copy.
+    pub(super) async fn check_continuity(&self) -> anyhow::Result<()> {
+        retry(async || self.continuity.check(&self.old, &self.new).await).await
+    }
 }
 
 /// What this run knows about a copy. It only saves requests.
@@ -62,8 +71,17 @@ fn incoming_config(original: &StreamInfo) -> StreamConfig {
 
 impl StreamCopy {
     /// Creates the copy or updates its configuration, and returns about how many messages it lacks.
-    pub(super) async fn prepare(&mut self, new: &Side, original: &Original) -> anyhow::Result<u64> {
-        let (name, config) = (original.name(), incoming_config(&original.info));
+    pub(super) async fn prepare(&mut self, sides: &Sides, original: &Original) -> anyhow::Result<u64> {
+        let (new, name, mut config) = (&sides.new, original.name(), incoming_config(&original.info));
+        let at_start = self
+            .config
+            .as_ref()
+            .and_then(|sent| sent.metadata.get(LAST_SEQ).cloned());
+        let last_seq = at_start.unwrap_or_else(|| original.info.state.last_seq.to_string());
+        config.metadata.extend([
+            (LAST_SEQ.into(), last_seq),
+            (SERVER.into(), sides.continuity.server()),
+        ]);
         if self.state.is_none() {
             match stream_info(new, name, "").await? {
                 Some((info, _)) => {
@@ -100,7 +118,7 @@ impl StreamCopy {
                         .iter()
                         .any(|refusal| is_api_error(&error, refusal.err_code)) =>
                 {
-                    return self.discard(new, name, "was created again").await;
+                    return self.discard(sides, name, "was created again").await;
                 }
                 result => result?,
             }
@@ -110,9 +128,10 @@ impl StreamCopy {
     }
 
     /// Deletes the copy, and fails so that the next attempt starts a new one.
-    async fn discard<T>(&mut self, new: &Side, name: &str, reason: &str) -> anyhow::Result<T> {
+    async fn discard<T>(&mut self, sides: &Sides, name: &str, reason: &str) -> anyhow::Result<T> {
+        sides.check_continuity().await?;
         *self = Self::default();
-        delete(new, name).await?;
+        delete(&sides.new, name).await?;
         Err(Temporary(format!("stream {name} {reason}, so it is copied from its start")).into())
     }
 
@@ -141,7 +160,7 @@ impl StreamCopy {
         if matches!(pass, Pass::Final | Pass::Positions) {
             let infos = consumers::list(&sides.old, name).await?;
             let states = match pass {
-                Pass::Final => acks::states(&sides.old, &known.info, &infos).await,
+                Pass::Final => acks::states(&sides.old, &known.info, &infos).await?,
                 _ => SavedConsumers::new(),
             };
             positions = Some((consumers::positions(&known.info, &infos, &states), infos));
@@ -149,13 +168,13 @@ impl StreamCopy {
         let Some(original) = Original::get(&sides.old, name).await? else {
             return Ok(());
         };
-        self.prepare(&sides.new, &original).await?;
+        self.prepare(sides, &original).await?;
         let mut transfer = self.transfer(sides, &original, tally);
         transfer.begin(pass).await?;
         if !transfer.is_of_same_stream().await? {
             if std::mem::replace(&mut self.is_suspect, true) {
                 return self
-                    .discard(&sides.new, name, "was created again or has lost messages")
+                    .discard(sides, name, "was created again or has lost messages")
                     .await;
             }
             sleep(LEADER_DELAY).await;
@@ -163,7 +182,7 @@ impl StreamCopy {
         }
         self.is_suspect = false;
         if !transfer.run(pass).await? {
-            return self.discard(&sides.new, name, "differs from its copy").await;
+            return self.discard(sides, name, "differs from its copy").await;
         }
         if pass == Pass::Final {
             transfer.copy_saved_state().await?;
@@ -207,7 +226,7 @@ impl StreamCopy {
         let Some(original) = Original::get(&sides.old, name).await?.filter(|_| !self.is_open) else {
             return Ok(());
         };
-        self.prepare(&sides.new, &original).await?;
+        self.prepare(sides, &original).await?;
         let mut transfer = self.transfer(sides, &original, tally);
         ensure!(
             transfer.extend().await?,

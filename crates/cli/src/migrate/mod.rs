@@ -8,6 +8,7 @@
 
 mod account;
 mod consumers;
+mod continuity;
 mod copy;
 mod cutover;
 mod dropped;

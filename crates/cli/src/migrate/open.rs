@@ -3,15 +3,17 @@
 use anyhow::{Context as _, ensure};
 use natterjack_jsapi::extensions::incoming::{INCOMING, SOURCE_POSITIONS, is_incoming};
 
+use super::continuity::{LAST_SEQ, SERVER};
 use super::copy::update;
 use super::original::Original;
 use super::side::{Side, retry};
 use crate::session::Session;
-use crate::view::human::{self, plural};
+use crate::view::human::{self, first_few, plural};
+use crate::view::output::log;
 use crate::view::{Cell, Table};
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
-    let (mut sides, mut copies) = (Vec::new(), Vec::new());
+    let (mut sides, mut copies, mut incomplete) = (Vec::new(), Vec::new(), Vec::new());
     ensure!(session.args.given("to"), "--open needs --to");
     let mut table = Table::new(
         "Copies",
@@ -36,6 +38,15 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
                 state.consumer_count.into(),
             ];
             table.row(cells);
+            let wanted = copy
+                .config()
+                .metadata
+                .get(LAST_SEQ)
+                .and_then(|seq| seq.parse().ok());
+            if let Some(wanted) = wanted.filter(|wanted| state.last_seq < *wanted) {
+                let (name, last_seq) = (copy.name(), state.last_seq);
+                incomplete.push(format!("{name} ends at sequence {last_seq} of at least {wanted}"));
+            }
             copies.push((sides.len(), copy.info.config));
         }
         sides.push(new);
@@ -43,15 +54,23 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     ensure!(!copies.is_empty(), "the new side has no copies in progress");
     session.out.table(&table)?;
     session.out.flush()?;
+    let incomplete = first_few(incomplete.iter().map(String::as_str));
+    if !incomplete.is_empty() {
+        log(format_args!("The last run has not finished: {incomplete}"));
+    }
     session.confirm("open these copies without what the old side has stored since")?;
     let count = plural(copies.len(), "stream");
     for (side, mut config) in copies {
         config
             .metadata
-            .retain(|key, _| key != INCOMING && key != SOURCE_POSITIONS);
+            .retain(|key, _| ![INCOMING, SOURCE_POSITIONS, LAST_SEQ, SERVER].contains(&key.as_str()));
         let opened = retry(async || update(&sides[side], &config).await).await;
         opened.context("run the command again to open the rest")?;
     }
+    ensure!(
+        incomplete.is_empty(),
+        "opened {count}, but these lack messages, and perhaps consumers: {incomplete}"
+    );
     Ok(session.out.status(format_args!(
         "Opened {count}, without a comparison. Consumers continue where the last run saw them."
     ))?)

@@ -16,6 +16,7 @@ use serde_json::{Map, Value, json};
 use super::origins::source_info;
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
 use crate::session::is_api_error;
+use crate::stream::unused::CLOSED_PREFIX;
 use crate::typed::from_value;
 
 /// Metadata key of a closed stream, with the fields that closing has replaced.
@@ -74,12 +75,12 @@ fn closed_config(open: &Value, name: &str, fields: &[&str]) -> Value {
         .iter()
         .filter_map(|field| config.as_object_mut()?.remove_entry(*field));
     let replaced: Map<String, Value> = replaced.collect();
-    config["subjects"] = json!([format!("_NATTERJACK.CLOSED.{name}")]);
+    config["subjects"] = json!([format!("{CLOSED_PREFIX}{name}")]);
     config["metadata"][CLOSED] = Value::Object(replaced).to_string().into();
     config
 }
 
-/// Reverts [`closed_config`]. Returns whether `config` was closed.
+/// Reverts [`closed_config`]. Returns whether `config` was closed, and no update has given it other subjects since.
 fn restore_config(config: &mut Value) -> anyhow::Result<bool> {
     let metadata = config.get_mut("metadata").and_then(Value::as_object_mut);
     let Some(saved) = metadata.and_then(|metadata| {
@@ -90,10 +91,14 @@ fn restore_config(config: &mut Value) -> anyhow::Result<bool> {
     };
     let replaced: Map<String, Value> = serde_json::from_str(saved.as_str().unwrap_or_default())
         .with_context(|| format!("the metadata {CLOSED} is invalid"))?;
-    for (field, value) in replaced {
+    let is_closed = config["subjects"][0]
+        .as_str()
+        .is_some_and(|subject| subject.starts_with(CLOSED_PREFIX))
+        && config["subjects"][1].is_null();
+    for (field, value) in replaced.into_iter().filter(|_| is_closed) {
         config[field] = value;
     }
-    Ok(true)
+    Ok(is_closed)
 }
 
 impl Original {

@@ -13,6 +13,7 @@ pub(crate) mod show;
 pub(crate) mod snapshot;
 mod template;
 pub(crate) mod unpacked;
+pub(crate) mod unused;
 mod view;
 
 use anyhow::bail;

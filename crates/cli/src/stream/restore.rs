@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
-use super::{account_list, config, info, is_internal, print, restored};
+use super::{account_list, config, info, is_internal, print, restored, unused};
 use crate::consumer::settings::is_nats_server;
 use crate::files;
 use crate::input::fields;
@@ -77,6 +77,18 @@ impl Backup {
     pub(crate) async fn restore(&self, session: &Session) -> anyhow::Result<()> {
         let told = self.send(session, &self.begin(session).await?).await?;
         self.compare(session, &told).await
+    }
+
+    /// Deletes the stream with this `info` if it has never had a message, and lacks something of the backup. Returns whether it has.
+    async fn displaces(&self, session: &Session, info: &Value) -> anyhow::Result<bool> {
+        let (saved, current): (StreamState, StreamState) =
+            (lenient(&self.request["state"]), lenient(&info["state"]));
+        let lacks = saved.last_seq > current.last_seq || saved.consumer_count > current.consumer_count;
+        let is_unfinished = is_unfinished(&self.request, info);
+        Ok(lacks
+            && !is_unfinished
+            && unused::is_unused(info)
+            && unused::give_way(session, &self.name, info).await?)
     }
 
     /// `told` is the stream's info.
@@ -198,6 +210,9 @@ fn find_archive(dir: &Path) -> anyhow::Result<PathBuf> {
 pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     let dir = session.args.require("file")?;
     let backup = Backup::open(session, Path::new(dir))?;
+    if let Ok(info) = info(session, &backup.name).await {
+        backup.displaces(session, &info).await?;
+    }
     let (name, subject) = (&backup.name, backup.begin(session).await?);
     session.out.status(format_args!(
         "Starting restore of Stream {name:?} from file {dir:?}\n"
@@ -303,13 +318,11 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
     let backup = Backup::open(session, dir)?;
     let (name, saved): (_, StreamState) = (&backup.name, from_value(&backup.request["state"])?);
     match info(session, name).await {
+        Ok(info) if backup.displaces(session, &info).await? => {}
         Ok(info) => {
             let current: StreamState = from_value(&info["state"])?;
             let messages = Count::Exactly(current.messages);
-            // A restore that a cluster has left unfinished has no subjects or origins yet.
-            let is_unfinished = has_input(&lenient::<Restore>(&backup.request).config)
-                && !has_input(&lenient::<StreamInfo>(&info).config);
-            if is_unfinished {
+            if is_unfinished(&backup.request, &info) {
                 bail!(
                     "an unfinished restore has left stream {name}, with {messages}; delete it to restore the backup"
                 );
@@ -336,6 +349,11 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
         .out
         .status(format_args!("{name}: restored {messages}, {size}"))?;
     Ok(true)
+}
+
+/// A restore that a cluster has not finished has no subjects or origins yet.
+fn is_unfinished(request: &Value, info: &Value) -> bool {
+    has_input(&lenient::<Restore>(request).config) && !has_input(&lenient::<StreamInfo>(info).config)
 }
 
 const fn has_input(config: &StreamConfig) -> bool {

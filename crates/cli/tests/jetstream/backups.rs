@@ -51,13 +51,14 @@ fn the_restore_of_an_account_can_be_continued() {
         ok(&server, &format!("pub -J {name} x --count 2"));
     }
     ok(&server, &format!("backup account {}", dir.path().display()));
-    // A remains, a client has created B anew, and the backup of C is damaged.
+    // A remains, clients have created B and D anew and used only B, and the backup of C is damaged.
     for line in [
         "str rm B -f",
         "str rm C -f",
         "str rm D -f",
         "str add B --subjects B --defaults",
         "pub -J B y --count 3",
+        "str add D --subjects D --defaults",
     ] {
         ok(&server, line);
     }

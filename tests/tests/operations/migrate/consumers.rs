@@ -172,6 +172,7 @@ async fn rollback_follows_workers(program: Option<PathBuf>) -> Outcome {
     );
     patient::acknowledge(&after, &taken[0], "+ACK").await?;
     migrate(old.url(), new.url(), &["--rollback"]).await?;
+    assert_eq!(super::info(&before, "JOBS").await?["state"]["messages"], 2);
     assert_eq!(work(&old, ("JOBS", "w"), 2, |_| true).await?, [4, 5]);
     assert_eq!(work(&old, ("A", "w"), 1, |_| true).await?, [3]);
     assert_eq!(pause_of_b(&before).await?, resting["pause_until"]);

@@ -1,6 +1,7 @@
 //! `natterjack migrate` between running servers.
 
 mod back;
+mod bad_days;
 mod consumers;
 mod content;
 mod cutover;

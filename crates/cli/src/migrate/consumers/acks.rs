@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use natterjack_formats::filestore::ConsumerState;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
@@ -23,12 +24,23 @@ const DELAY_MIN_NS: i64 = 1_000_000_000;
 
 /// The most finished messages that the consumer `info` gets again if it continues after its ack floor.
 pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
+    if info.num_ack_pending == 0 {
+        0
+    } else {
+        finished_above_floor(info, stream)
+    }
+}
+
+/// Whether the consumer `info` may have passed messages that wait for their key. Its saved state then continues at the first of them.
+pub(in crate::migrate) fn may_hold_back(old: &Side, info: &ConsumerInfo) -> bool {
+    !old.is_nats_server && info.ack_floor.stream_seq < info.delivered.stream_seq
+}
+
+/// The most finished messages after the ack floor of the consumer `info`.
+pub(in crate::migrate) fn finished_above_floor(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
     let pending = info.num_ack_pending.unsigned_abs();
     // A work queue has removed them.
-    if pending == 0
-        || info.config.ack_policy != AckPolicy::Explicit
-        || stream.config.retention == Retention::WorkQueue
-    {
+    if info.config.ack_policy != AckPolicy::Explicit || stream.config.retention == Retention::WorkQueue {
         return 0;
     }
     let (delivered, floor) = (&info.delivered, &info.ack_floor);
@@ -58,15 +70,17 @@ pub(in crate::migrate) fn are_in_snapshot(old: &Side, stream: &StreamInfo, info:
     stream.config.storage == Storage::File && !info.config.mem_storage && stream.state.bytes <= TAR_BYTES_MAX
 }
 
-/// Reads the states of the consumers of `stream`, if one of `infos` has acks above its floor that they tell.
+/// Reads the states of the consumers of `stream`, if they tell more about one of `infos`.
 pub(in crate::migrate) async fn states(
     old: &Side,
     stream: &StreamInfo,
     infos: &[ConsumerInfo],
-) -> SavedConsumers {
-    let is_wanted = |info| above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info);
+) -> anyhow::Result<SavedConsumers> {
+    let is_wanted = |info| {
+        above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info) || may_hold_back(old, info)
+    };
     if !infos.iter().any(is_wanted) {
-        return SavedConsumers::new();
+        return Ok(SavedConsumers::new());
     }
     let name = &stream.config.name;
     let read = async {
@@ -76,13 +90,16 @@ pub(in crate::migrate) async fn states(
     let states = timeout(SNAPSHOT_TIMEOUT, read)
         .await
         .unwrap_or_else(|late| Err(late.into()));
-    // Continuing after the floor loses nothing, and the cutover reports the repeats.
-    states.unwrap_or_else(|error| {
-        log(format_args!(
-            "The snapshot of {name} with its consumers' acks has failed: {error:#}"
-        ));
-        SavedConsumers::new()
-    })
+    match states {
+        // Continuing after the floor loses nothing, and the cutover reports the repeats.
+        Err(error) if !infos.iter().any(|info| may_hold_back(old, info)) => {
+            log(format_args!(
+                "The snapshot of {name} with its consumers' acks has failed: {error:#}"
+            ));
+            Ok(SavedConsumers::new())
+        }
+        states => states.with_context(|| format!("the snapshot of {name} with its consumers' acks")),
+    }
 }
 
 /// The position of the consumer `info` by its `state`, unless that is older, as it is on a replica that lags.

@@ -80,16 +80,20 @@ pub(super) fn positions(
 ) -> Vec<(ConsumerPosition, Given)> {
     let place = |info: &ConsumerInfo| {
         let repeats = acks::above_floor(info, stream);
-        let state = states.get(&info.name).filter(|_| repeats > 0);
-        if let Some(exact) = state.and_then(|(_, state)| acks::position(info, state, now())) {
+        let state = states.get(&info.name).map(|(_, state)| state);
+        let is_rewound = state.is_some_and(|state| {
+            state.delivered.consumer >= info.delivered.consumer_seq
+                && state.delivered.stream < info.delivered.stream_seq
+        });
+        let state = state.filter(|_| repeats > 0 || is_rewound);
+        if let Some(exact) = state.and_then(|state| acks::position(info, state, now())) {
             let delivered = Some(exact.delivered);
-            return (
-                exact,
-                Given {
-                    delivered,
-                    repeats: 0,
-                },
-            );
+            let repeats = if is_rewound {
+                acks::finished_above_floor(info, stream)
+            } else {
+                0
+            };
+            return (exact, Given { delivered, repeats });
         }
         let at = position(info, stream.state.last_seq);
         let delivered =

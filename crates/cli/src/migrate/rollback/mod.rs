@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
-use serde_json::json;
+use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::extensions::incoming::is_incoming;
+use natterjack_jsapi::stream::Retention;
+use serde_json::{Value, json};
 
 use super::consumers::pause;
 use super::original::{Original, SETTLE_TIME};
@@ -97,23 +100,41 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 struct Reset<'a> {
     old: &'a Side,
     stream: String,
-    consumer: String,
+    is_work_queue: bool,
+    consumer: ConsumerInfo,
     next: u64,
 }
 
 impl Reset<'_> {
     async fn run(&self) -> anyhow::Result<()> {
-        let Self {
-            old,
-            stream,
-            consumer,
-            next,
-        } = self;
-        let (call, body) = (
+        let (stream, consumer, next) = (&self.stream, &self.consumer.name, self.next);
+        let send = async |call: String, body: Value| {
+            retry(async || self.old.request(&call, body.to_string().as_bytes()).await).await
+        };
+        send(
             format!("CONSUMER.RESET.{stream}.{consumer}"),
-            json!({"seq": next}).to_string(),
-        );
-        retry(async || old.request(&call, body.as_bytes()).await).await?;
+            json!({"seq": next}),
+        )
+        .await?;
+        // A reset leaves the finished jobs in the queue, where a later consumer would get them.
+        let config = &self.consumer.config;
+        let filters = match &config.filter_subjects[..] {
+            _ if !self.is_work_queue || next <= 1 => &[],
+            [] => std::slice::from_ref(&config.filter_subject),
+            several => several,
+        };
+        for filter in filters {
+            let purged = send(
+                format!("STREAM.PURGE.{stream}"),
+                json!({"filter": filter, "seq": next}),
+            )
+            .await;
+            if let Err(error) = purged {
+                log(format_args!(
+                    "The jobs of {consumer} before sequence {next} stay in {stream}: {error:#}"
+                ));
+            }
+        }
         log(format_args!(
             "Consumer {consumer} of {stream} continues at sequence {next}, as on the new side"
         ));
@@ -140,12 +161,22 @@ async fn check_unused<'a>(
                 retry(async || progress::of_stream(old, &new, original).await).await?,
             ))
         });
-        for (stream, progress) in concurrently(REQUESTS_MAX, steps).await? {
+        let progresses = concurrently(REQUESTS_MAX, steps).await?;
+        if progresses.iter().any(|(_, progress)| progress.is_open) {
+            let known = [session.args.list("exclude"), originals.keys().cloned().collect()].concat();
+            let mut others = Original::get_all(&new, &known).await?;
+            others.retain(|_, other| other.info.state.messages > 0 && !is_incoming(other.config()));
+            let describe =
+                |other: &Original| progress::describe_added(other.name(), other.info.state.messages);
+            losses.extend(others.values().map(describe));
+        }
+        for (stream, progress) in progresses {
             open.extend(progress.is_open.then(|| stream.to_owned()));
             losses.extend(progress.losses);
             let reset = |(consumer, next)| Reset {
                 old,
                 stream: stream.to_owned(),
+                is_work_queue: originals[stream].config().retention == Retention::WorkQueue,
                 consumer,
                 next,
             };

@@ -10,6 +10,7 @@ use crate::migrate::consumers;
 use crate::migrate::generated::{published, writes_itself};
 use crate::migrate::original::{Original, stream_info};
 use crate::migrate::side::Side;
+use crate::stream::restored::removes_messages;
 use crate::view::human::{self, plural};
 
 /// Number of messages up to which those of clients are told from the server's own.
@@ -23,7 +24,7 @@ pub(super) struct Progress {
     /// Describes what a rollback would leave behind.
     pub(super) losses: Vec<String>,
     /// The consumers that can follow their copies, each with the sequence at which it then continues.
-    pub(super) resets: Vec<(String, u64)>,
+    pub(super) resets: Vec<(ConsumerInfo, u64)>,
 }
 
 pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> anyhow::Result<Progress> {
@@ -36,19 +37,26 @@ pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> an
         is_open: true,
         ..Progress::default()
     };
-    if let count @ 1.. = new_messages(old, new, original, &copy.state).await? {
-        let count = plural(human::count(count.into()), "message");
+    let added = new_messages(old, new, original, &copy.state).await?;
+    progress
+        .losses
+        .extend((added > 0).then(|| describe_added(name, added)));
+    let (state, config) = (&original.info.state, original.config());
+    let removed = (state.messages + added).saturating_sub(copy.state.messages);
+    if removed > 0 && original.is_closed && !removes_messages(config) && !is_recreated(original, &copy.state)
+    {
+        let count = plural(human::count(removed.into()), "message");
         progress.losses.push(format!(
-            "stream {name} has {count} on the new side that the old one lacks"
+            "stream {name} has lost {count} on the new side that the old one would bring back"
         ));
     }
-    if original.info.state.consumer_count == 0 {
+    if copy.state.consumer_count == 0 {
         return Ok(progress);
     }
     let copies = consumers::list(new, name).await?;
-    let copies: BTreeMap<&str, &ConsumerInfo> = copies.iter().map(|info| (&*info.name, info)).collect();
+    let mut copies: BTreeMap<&str, &ConsumerInfo> = copies.iter().map(|info| (&*info.name, info)).collect();
     for info in consumers::list(old, name).await? {
-        let Some(copy) = copies.get(&*info.name) else {
+        let Some(copy) = copies.remove(&*info.name) else {
             continue;
         };
         let count @ 1.. = finished(&info, copy) else {
@@ -58,7 +66,7 @@ pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> an
         let shared = original.closed_at.filter(|_| writes_itself(original.config()));
         let next = copy.delivered.stream_seq.saturating_add(1);
         if can_follow(old, copy) && next - 1 <= shared.unwrap_or(original.info.state.last_seq) {
-            progress.resets.push((info.name, next));
+            progress.resets.push((info, next));
         } else {
             let (consumer, count) = (&info.name, plural(human::count(count.into()), "message"));
             progress.losses.push(format!(
@@ -66,7 +74,26 @@ pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> an
             ));
         }
     }
+    copies.retain(|_, copy| copy.delivered.consumer_seq > 0);
+    let describe = |consumer| {
+        format!("consumer {consumer} of {name} has delivered messages, and is only on the new side")
+    };
+    progress.losses.extend(copies.into_keys().map(describe));
     Ok(progress)
+}
+
+pub(super) fn describe_added(stream: &str, count: u64) -> String {
+    let count = plural(human::count(count.into()), "message");
+    format!("stream {stream} has {count} on the new side that the old one lacks")
+}
+
+/// Whether the `copy` has a message after the close under a sequence from before it.
+fn is_recreated(original: &Original, copy: &StreamState) -> bool {
+    let state = &original.info.state;
+    let shared = original.closed_at.filter(|_| writes_itself(original.config()));
+    copy.messages > 0
+        && copy.first_seq <= shared.unwrap_or(state.last_seq)
+        && copy.first_ts.0 > state.last_ts.0
 }
 
 /// The number of publishes that only the new side has taken.
@@ -79,6 +106,8 @@ async fn new_messages(
     let (name, last_seq) = (original.name(), original.info.state.last_seq);
     if !original.is_closed {
         return Ok(0);
+    } else if is_recreated(original, copy) {
+        return Ok(copy.messages);
     }
     let Some(closed_at) = original.closed_at.filter(|_| writes_itself(original.config())) else {
         return Ok(copy.last_seq.saturating_sub(last_seq));

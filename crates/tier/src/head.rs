@@ -304,7 +304,7 @@ pub(crate) async fn read(bucket: &impl Bucket, folder: &str) -> Result<Option<(H
 #[derive(Debug)]
 pub struct Found {
     pub folder: String,
-    /// Its head, without the content. An error means that it is corrupt.
+    /// Its head, without the content. An error means that it is corrupt or missing.
     pub head: Result<Head, Error>,
 }
 

@@ -23,6 +23,10 @@ fn parent(key: &str) -> &str {
     key.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
+fn is_piece(object: &str) -> bool {
+    names::parse_piece(object).is_some()
+}
+
 /// The start `<account>/<stream>` of `key`.
 fn name_folder(key: &str) -> &str {
     key.match_indices('/').nth(1).map_or(key, |(at, _)| &key[..at])
@@ -49,7 +53,7 @@ fn is_empty_head(key: &str, size: u64) -> bool {
 /// What scans have shown. It is silent about whatever they have not seen in full.
 #[derive(Default)]
 struct Survey {
-    /// The folders with a head, by their [`name_folder`].
+    /// The folders with a head or a piece, by their [`name_folder`].
     folders: BTreeMap<String, Vec<String>>,
     /// The folders with nothing but an empty head.
     deleted: BTreeSet<String>,
@@ -69,8 +73,13 @@ impl Survey {
             let name = name_folder(&objects[0].0);
             // Either end of the page may have cut through a name.
             if name != name_folder(after) && name != name_folder(previous) {
-                let heads = objects.iter().filter_map(|(key, _)| key.strip_suffix("/head"));
-                let folders = heads.filter(|folder| parent(folder) == name).map(str::to_owned);
+                let own = objects.iter().filter_map(|(key, _)| key.rsplit_once('/'));
+                let own = own.filter(|(folder, object)| {
+                    parent(folder) == name && (*object == "head" || is_piece(object))
+                });
+                let folders = BTreeSet::from_iter(own.map(|(folder, _)| folder))
+                    .into_iter()
+                    .map(str::to_owned);
                 self.folders.entry(name.to_owned()).or_default().extend(folders);
             }
         }
@@ -87,7 +96,7 @@ async fn survey(bucket: &impl Bucket, root: &str, streams: usize) -> Survey {
         survey.add(&after, &page);
         // Skip the remaining pieces: their names begin with a digit, and so precede `g` and `head`.
         let next = match last.rsplit_once('/') {
-            Some((folder, name)) if names::parse_piece(name).is_some() => format!("{folder}/g"),
+            Some((folder, name)) if is_piece(name) => format!("{folder}/g"),
             _ => last.clone(),
         };
         if next == after {
@@ -166,6 +175,17 @@ pub async fn list(
         };
         let head = match read(bucket, &folder).await {
             Ok(Some((head, _))) if is_wanted(&head) => Ok(head.without_content()),
+            // A head is written before the first piece, and stays for good.
+            Ok(None)
+                if bucket
+                    .list(&folder)
+                    .await?
+                    .objects
+                    .iter()
+                    .any(|object| is_piece(object)) =>
+            {
+                Err(Error::NoHead)
+            }
             Ok(_) => return Ok(None),
             Err(Error::CorruptHead) => Err(Error::CorruptHead),
             Err(error) => return Err(error),

@@ -293,7 +293,12 @@ async fn deleted_streams_do_not_slow_a_search() {
         "$G/reused/0000000000000300a",
         "$G/z/1",
     ];
-    for folder in &live[1..] {
+    // So is a folder that has lost its head.
+    service.insert(
+        &format!("{}/{:020}-{:020}-1-{:016x}.piece", live[1], 1, 1, 1),
+        b"x",
+    );
+    for folder in &live[2..] {
         service.insert(&format!("{folder}/head"), &[0; 200]);
     }
     service.insert("$G/BIG/1/head", &[0; 40]);

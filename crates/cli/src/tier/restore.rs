@@ -17,7 +17,7 @@ use crate::session::{NO_META_LEADER, NoJetStream, Session, is_api_error, parse_r
 use crate::typed::from_value;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
-use crate::view::{Cell, Table, outln};
+use crate::view::{Cell, Table, human, outln};
 
 /// Time without an answer after which the request is repeated: at first, and at most.
 const REPEAT_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
@@ -72,6 +72,25 @@ fn changes(session: &Session) -> anyhow::Result<Value> {
     Ok(config)
 }
 
+/// A limit that is too low deletes messages, and the next save also takes them from the tier.
+fn confirm_limits(session: &Session, config: &Value) -> anyhow::Result<()> {
+    let describe = |field: &str| {
+        let limit = config[field].as_u64().filter(|limit| *limit > 0)?;
+        Some(match field {
+            "max_bytes" => human::bytes(limit),
+            "max_age" => format!("an age of {:?}", Duration::from_nanos(limit)),
+            _ => format!("{field} {limit}"),
+        })
+    };
+    let fields = ["max_bytes", "max_msgs", "max_age", "max_msgs_per_subject"];
+    match Vec::from_iter(fields.into_iter().filter_map(describe)).join(" or ") {
+        limits if limits.is_empty() => Ok(()),
+        limits => session.confirm(&format!(
+            "delete each stream's messages beyond {limits}, also from the tier"
+        )),
+    }
+}
+
 fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
     if streams.is_empty() && !session.out.json {
         return Ok(outln!(session, "No Restored Streams")?);
@@ -98,7 +117,9 @@ fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let (args, config) = (&session.args, changes(session)?);
     let mut request = selection(session, &["account", "stream", "id"])?;
-    if config != json!({}) {
+    let is_changed = config != json!({});
+    if is_changed {
+        confirm_limits(session, &config)?;
         request["config"] = config;
     }
     if args.is_on("take-over") {
@@ -127,6 +148,9 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         never = watch(session, &streams, &progress), if can_watch => match never {},
     };
     progress.complete();
+    if is_changed && restored.iter().any(|saved| saved.existed) {
+        log("Streams that were already there keep their settings; `stream edit` changes them");
+    }
     print(session, &restored)
 }
 

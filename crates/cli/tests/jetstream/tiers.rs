@@ -59,9 +59,13 @@ fn streams_are_saved_listed_and_restored() {
     assert_eq!(json(&new, "str state S -j")["state"]["messages"], 3);
     assert_eq!(json(&new, "str tier S -j")["inherited"], true);
     assert_has(
+        &fails(&new, "tier restore cold --max-bytes 100"),
+        &["beyond 100 B", "--force"],
+    );
+    assert_has(
         &ok(
             &new,
-            "tier restore cold --take-over --max-bytes 1MB --cluster west --tag ssd",
+            "tier restore cold --take-over --max-bytes 1MB --cluster west --tag ssd -f",
         ),
         &["already there", " restored "],
     );

@@ -145,7 +145,7 @@ impl Saved {
     }
 }
 
-/// The streams in `tier` by account and name, including those whose head is corrupt.
+/// The streams in `tier` by account and name, including those whose head is corrupt or missing.
 pub(super) async fn find(
     jetstream: &JetStream,
     tier: &Tier,
@@ -168,7 +168,7 @@ pub(super) async fn find(
 }
 
 /// Handles `TIER.LIST` for `account`, or else for the system account. An empty `name` stands for all streams. A stream
-/// with a corrupt head has no recovery point.
+/// with a corrupt or missing head has no recovery point.
 pub(crate) async fn list(
     jetstream: &JetStream,
     account: Option<&str>,
@@ -178,8 +178,11 @@ pub(crate) async fn list(
     let tier = tier_for(jetstream, account, tier)?;
     let name = Some(name).filter(|name| !name.is_empty());
     let all = find(jetstream, &tier, account, None, name).await?;
-    if let Some(Saved { found, .. }) = all.iter().find(|saved| saved.found.head.is_err()) {
-        tracing::warn!("Tier {:?}, {}: {}", tier.name(), found.folder, Error::CorruptHead);
+    if let Some((folder, error)) = all
+        .iter()
+        .find_map(|Saved { found, .. }| Some((&found.folder, found.head.as_ref().err()?)))
+    {
+        tracing::warn!("Tier {:?}, {folder}: {error}", tier.name());
     }
     Ok(all.into_iter().map(|saved| saved.listed).collect())
 }

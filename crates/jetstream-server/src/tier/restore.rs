@@ -63,11 +63,14 @@ pub(crate) async fn run(
     let mut all = find(jetstream, &tier, requester, account, name).await?;
     all.retain(|saved| id.is_none_or(|id| saved.listed.id == id));
     let is_named = name.is_some() || id.is_some();
-    if is_named && all.is_empty() {
+    if (is_named || account.is_some()) && all.is_empty() {
+        let account = account
+            .map(|account| format!(" of the account {account:?}"))
+            .unwrap_or_default();
         let name = name.map(|name| format!(" {name:?}")).unwrap_or_default();
         let id = id.map(|id| format!(" with the id {id:?}")).unwrap_or_default();
         return Err(errors::stream_restore(format_args!(
-            "tier {:?} has no stream{name}{id}",
+            "tier {:?} has no stream{name}{id}{account}",
             request.tier
         )));
     }

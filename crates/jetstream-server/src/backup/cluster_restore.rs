@@ -227,6 +227,8 @@ pub(super) async fn restore_stream(
         subjects: Vec::new(),
         mirror: None,
         sources: Vec::new(),
+        // The restored messages were republished when they were new.
+        republish: None,
         sealed: false,
         ..config.clone()
     };

@@ -7,3 +7,4 @@ mod placement;
 mod reads;
 mod replicas;
 mod requests;
+mod restores;

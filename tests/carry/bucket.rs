@@ -55,8 +55,10 @@ impl Bucket {
     /// Fails every few moments, until it is dropped. The last outage may then still last.
     pub(crate) async fn flicker(&self, mut dice: Dice) -> Infallible {
         loop {
+            // The time between two outages.
             sleep(Duration::from_millis(dice.below(600) as u64)).await;
             self.set_mode(dice.pick(&[ProxyMode::Refuse, ProxyMode::Hang]));
+            // The length of one.
             sleep(Duration::from_millis(dice.below(300) as u64)).await;
             self.set_mode(ProxyMode::Forward);
         }

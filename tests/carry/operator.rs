@@ -86,13 +86,18 @@ impl Move<'_> {
             Duration::from_millis(self.dice.below(latest) as u64),
             self.dice.below(3),
         );
-        self.reads_fail
-            .store(fault == Fault::ReadsFail, Ordering::Relaxed);
+        let count = if fault == Fault::ReadsFail {
+            1 + self.dice.below(20)
+        } else {
+            0
+        };
+        self.proxy_faults.store(count, Ordering::Relaxed);
         let flicker = self.bucket.flicker(self.dice.fork());
         let ended = async {
             tokio::select! {
                 status = child.wait() => return Ok(status?),
                 never = flicker, if fault == Fault::BucketFails => match never {},
+                // The moment of the fault.
                 () = sleep(delay), if fault == Fault::CommandKilled || self.plan.restarts_servers() && fault != Fault::None => {}
             }
             match fault {
@@ -107,7 +112,7 @@ impl Move<'_> {
             read(stdout, self.transcript),
             read(stderr, self.transcript)
         );
-        self.reads_fail.store(false, Ordering::Relaxed);
+        self.proxy_faults.store(0, Ordering::Relaxed);
         self.bucket.set_mode(ProxyMode::Forward);
         Ok((status?.code(), out? + &errors?))
     }

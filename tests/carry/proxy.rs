@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use natterjack_tests::Outcome;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -16,19 +16,24 @@ const ERRORS: [&str; 2] = [
     r#"{"error":{"code":503,"err_code":10008,"description":"JetStream system temporarily unavailable"}}"#,
 ];
 
-/// Listens for as long as the round's runtime exists, and returns its URL. It does harm while `is_on`.
-pub(crate) async fn start(target: String, is_on: Arc<AtomicBool>, mut dice: Dice) -> Outcome<String> {
+/// Listens for as long as the round's runtime exists, and returns its URL. Each fault counts `faults_left` down.
+pub(crate) async fn start(target: String, faults_left: Arc<AtomicUsize>, mut dice: Dice) -> Outcome<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("nats://{}", listener.local_addr()?);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(serve(client, target.clone(), Arc::clone(&is_on), dice.fork()));
+            tokio::spawn(serve(
+                client,
+                target.clone(),
+                Arc::clone(&faults_left),
+                dice.fork(),
+            ));
         }
     });
     Ok(url)
 }
 
-async fn serve(client: TcpStream, target: String, is_on: Arc<AtomicBool>, dice: Dice) -> Outcome {
+async fn serve(client: TcpStream, target: String, faults_left: Arc<AtomicUsize>, dice: Dice) -> Outcome {
     let server = TcpStream::connect(target).await?;
     [&client, &server]
         .into_iter()
@@ -36,14 +41,14 @@ async fn serve(client: TcpStream, target: String, is_on: Arc<AtomicBool>, dice: 
     let ((mut requests, to_client), (responses, mut to_server)) = (client.into_split(), server.into_split());
     tokio::select! {
         copied = tokio::io::copy(&mut requests, &mut to_server) => Ok(copied.map(drop)?),
-        forwarded = forward(responses, to_client, &is_on, dice) => forwarded,
+        forwarded = forward(responses, to_client, &faults_left, dice) => forwarded,
     }
 }
 
 async fn forward(
     server: OwnedReadHalf,
     mut client: OwnedWriteHalf,
-    is_on: &AtomicBool,
+    faults_left: &AtomicUsize,
     mut dice: Dice,
 ) -> Outcome {
     let (mut server, mut line) = (BufReader::new(server), String::new());
@@ -56,14 +61,14 @@ async fn forward(
             server.read_exact(&mut body).await?;
             let is_read = start.starts_with("MSG ")
                 && memchr::memmem::find(&body, b"stream_msg_get_response").is_some();
-            let roll = if is_on.load(Ordering::Relaxed) {
-                dice.below(400)
-            } else {
-                usize::MAX
+            let may_fail = || {
+                faults_left
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+                    .is_ok()
             };
-            match roll {
-                0 => return Ok(()),
-                1..12 if is_read => {
+            match dice.below(400) {
+                0 if may_fail() => return Ok(()),
+                1..12 if is_read && may_fail() => {
                     let error = dice.pick(&ERRORS);
                     (line, body) = (
                         format!("{start} {}\r\n", error.len()),

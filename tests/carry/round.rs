@@ -53,7 +53,7 @@ pub(crate) async fn play(
         dice,
         old,
         new,
-        reads_fail: Arc::default(),
+        proxy_faults: Arc::default(),
         said: String::new(),
         failures: Vec::new(),
     };

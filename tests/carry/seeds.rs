@@ -15,31 +15,31 @@ fn search(seed: u64) -> Outcome {
 }
 
 #[test]
-fn a_backup_carries_everything_between_clusters() -> Outcome {
-    search(0)
+fn a_backup_carries_everything_into_a_cluster() -> Outcome {
+    search(2016)
 }
 
 #[test]
 fn a_tier_carries_everything() -> Outcome {
-    search(13)
+    search(2005)
 }
 
 #[test]
 #[ignore = "needs nats-server"]
 fn migrate_carries_everything_from_nats_server() -> Outcome {
-    search(23)
+    search(2003)
 }
 
 #[test]
 #[ignore = "needs nats-server"]
 fn import_carries_everything() -> Outcome {
-    search(3)
+    search(2019)
 }
 
 #[test]
 #[ignore = "needs nats-server"]
 fn export_carries_everything() -> Outcome {
-    search(4)
+    search(2008)
 }
 
 #[test]

@@ -81,6 +81,7 @@ impl Traffic {
             {
                 self.acknowledged.set(n);
             }
+            // The pace of the load.
             sleep(PUBLISH_INTERVAL).await;
         }
     }
@@ -89,6 +90,7 @@ impl Traffic {
     async fn churn(&self, side: &Api) -> Infallible {
         let mut n = 0_u64;
         loop {
+            // The pace of the changes.
             sleep(CHURN_INTERVAL).await;
             n += 1;
             let (now, before) = (format!("A{n}"), format!("A{}", n - 1));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 
 use natterjack_tests::Outcome;
 
@@ -23,8 +23,8 @@ pub(crate) struct Move<'a> {
     pub(crate) dice: Dice,
     pub(crate) old: Site,
     pub(crate) new: Site,
-    /// Turns the faults of the proxy before the old side on.
-    pub(crate) reads_fail: Arc<AtomicBool>,
+    /// How many more faults the proxy before the old side causes.
+    pub(crate) proxy_faults: Arc<AtomicUsize>,
     /// The output of all commands.
     pub(crate) said: String,
     /// The last words of the commands that have failed.
@@ -48,7 +48,7 @@ impl Move<'_> {
             return Ok(self.old.urls());
         }
         let target = self.old.servers[0].address().to_owned();
-        proxy::start(target, Arc::clone(&self.reads_fail), self.dice.fork()).await
+        proxy::start(target, Arc::clone(&self.proxy_faults), self.dice.fork()).await
     }
 
     pub(crate) async fn migrate(&mut self, flags: &[&str]) -> Outcome {

@@ -140,6 +140,10 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
     let (true, Some(member), Some(committed)) = (is_current, replica.member(), committed) else {
         return Ok(());
     };
+    if is_usurped(node, assigned, member.epoch()).await {
+        set_aside(node, assigned.group, &replica).await;
+        return Ok(());
+    }
     if !replica.consumer_servers().is_subset(&assigned.members) {
         // Consumer groups need their servers until they have passed their last acks to the stream.
         sleep::<N::Rt>(POLL_INTERVAL).await;
@@ -170,6 +174,21 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
         recovery::recover(node, assigned.group, &replica).await?;
     }
     outcome
+}
+
+/// Whether an assigned server leads the group in a later epoch than this leader. If this server is no longer assigned, that leader
+/// never calls it, and an only voter would lead for ever.
+async fn is_usurped<N: Node>(node: &N, assigned: &Assigned, epoch: u64) -> bool {
+    let mut rivals = &assigned.members & &node.online();
+    rivals.retain(|id| *id != node.me() && node.claims_leadership(*id, assigned.group));
+    if rivals.is_empty() || seeded::has("usurper-ignored") {
+        return false;
+    }
+    let (group, placed) = (assigned.group, 0);
+    let replies = ask_all(node, &rivals, &rpc::Inspect { group, placed }).await;
+    let is_later =
+        |reply| matches!(reply, Some(LocalCopy::Replica(copy)) if copy.leads && copy.epoch > epoch);
+    replies.into_values().any(is_later)
 }
 
 async fn await_deleted<N: Node>(node: &N, group: u64) {

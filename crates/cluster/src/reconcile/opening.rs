@@ -54,7 +54,7 @@ pub struct Opening {
     pub servers: BTreeSet<ServerId>,
     /// Whether this server may have had a replica that is missing from its store.
     pub may_have_lost_replica: bool,
-    /// Whether the stream was reassigned after the last meta entry that this disk had at startup.
+    /// Whether the stream was reassigned after the last meta entry that this disk had at startup, or this server was removed.
     pub is_reassigned: bool,
     /// Whether the stream has lost all replicas, and starts again in this group.
     pub is_recreated: bool,
@@ -213,13 +213,15 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
     if !is_stored && meta.may_predate_start(assigned.placed) && !confirm(node, &assigned).await {
         return Ok(());
     }
+    let is_given_up =
+        !assigned.members.contains(&node.me()) && !meta.status().members.all().contains(&node.me());
     let opening = Opening {
         me: node.me(),
         servers: &assigned.members | &former_servers(node, &assigned).await,
         // A stream may move back to a server that removed its replica, whose vote a lagging member still counts.
         may_have_lost_replica: (has_moved(&assigned) || may_have_lost(node, &assigned))
             && !seeded::has("empty-trusted"),
-        is_reassigned: assigned.placed > meta.known_at_start,
+        is_reassigned: assigned.placed > meta.known_at_start || is_given_up,
         is_recreated: meta.read(|registry| registry.is_recreated(group)),
         longest: if is_stored && has_moved(&assigned) {
             super::recovery::longest_elsewhere(node, &assigned).await

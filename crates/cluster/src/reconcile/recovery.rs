@@ -47,7 +47,7 @@ pub struct ReplicaReport {
     pub(crate) last: Option<(u64, u64)>,
     pub(super) epoch: u64,
     /// Whether the member believes that it leads. It may have lost its quorum since.
-    leads: bool,
+    pub(super) leads: bool,
     /// Whether the member may have lost entries that its peers rely on.
     pub(crate) is_recovering: bool,
     /// Whether it still lacks entries before its last one.

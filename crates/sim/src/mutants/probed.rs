@@ -99,4 +99,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "epochs-unsurveyed",
         "replicas of different epochs wait for an election that neither can win",
     ),
+    probed(
+        "usurper-ignored",
+        "an only voter that is no longer assigned keeps leading beside a later epoch",
+    ),
 ];

@@ -37,6 +37,10 @@ const NOTICE_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 const RESERVATION_POLL: Duration = Duration::from_millis(250);
 
+/// A cluster of nats-server may name the subject for the chunks before its subscription has reached all servers.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(2);
+const ROUTING_POLL: Duration = Duration::from_millis(20);
+
 /// A backup, with the command's flags applied.
 pub(crate) struct Backup {
     pub(crate) name: String,
@@ -120,10 +124,18 @@ impl Backup {
         let (inbox, connection) = (client.new_inbox(), connection_number(client));
         let mut replies = client.subscribe(&inbox).await?;
         let mut chunk = vec![0; client.max_payload().clamp(1, CHUNK_BYTES)];
+        let routed_by = Instant::now() + ROUTING_TIMEOUT;
         while let length @ 1.. = file.read(&mut chunk)? {
-            client.publish_request(subject, &inbox, &chunk[..length]).await?;
-            let reply = timeout(IDLE_TIMEOUT.max(session.timeout), replies.next()).await;
-            check_reply(reply.context("the server stopped responding")?)?;
+            let reply = loop {
+                client.publish_request(subject, &inbox, &chunk[..length]).await?;
+                let reply = timeout(IDLE_TIMEOUT.max(session.timeout), replies.next()).await;
+                let reply = reply.context("the server stopped responding")?;
+                if !reply.as_ref().is_some_and(has_no_responder) || Instant::now() >= routed_by {
+                    break reply;
+                }
+                tokio::time::sleep(ROUTING_POLL).await;
+            };
+            check_reply(reply)?;
             progress.add(length as u64);
         }
         progress.finish();
@@ -178,10 +190,14 @@ async fn is_forgotten(session: &Session, subject: &str) -> anyhow::Result<bool> 
     Ok(matches!(answer, Ok(Err(RequestError::NoResponders))))
 }
 
+fn has_no_responder(reply: &Message) -> bool {
+    reply.status().is_some_and(|(code, _)| code == 503)
+}
+
 fn check_reply(reply: Option<Message>) -> anyhow::Result<Value> {
     let reply = reply.context("the connection was lost")?;
     ensure!(
-        reply.status().is_none_or(|(code, _)| code != 503),
+        !has_no_responder(&reply),
         "the server has given up the restore, or has stopped"
     );
     check_status(&reply)?;

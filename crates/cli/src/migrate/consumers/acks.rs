@@ -24,29 +24,36 @@ const DELAY_MIN_NS: i64 = 1_000_000_000;
 
 /// The most finished messages that the consumer `info` gets again if it continues after its ack floor.
 pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
-    if info.num_ack_pending == 0 {
-        0
-    } else {
-        finished_above_floor(info, stream)
+    let deliveries = info
+        .delivered
+        .consumer_seq
+        .saturating_sub(info.ack_floor.consumer_seq);
+    let deliveries = if info.num_ack_pending == 0 { 0 } else { deliveries };
+    finished_among(deliveries, info, stream)
+}
+
+/// The same if it holds messages back. Its deliveries are then out of order, so any of them may lie above the floor.
+pub(in crate::migrate) fn above_held(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
+    finished_among(info.delivered.consumer_seq, info, stream)
+}
+
+fn finished_among(deliveries: u64, info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
+    // A work queue has removed them.
+    if info.config.ack_policy != AckPolicy::Explicit || stream.config.retention == Retention::WorkQueue {
+        return 0;
     }
+    let sequences = info
+        .delivered
+        .stream_seq
+        .saturating_sub(info.ack_floor.stream_seq);
+    deliveries
+        .min(sequences)
+        .saturating_sub(info.num_ack_pending.unsigned_abs())
 }
 
 /// Whether the consumer `info` may have passed messages that wait for their key. Its saved state then continues at the first of them.
 pub(in crate::migrate) fn may_hold_back(old: &Side, info: &ConsumerInfo) -> bool {
     !old.is_nats_server && info.ack_floor.stream_seq < info.delivered.stream_seq
-}
-
-/// The most finished messages after the ack floor of the consumer `info`.
-pub(in crate::migrate) fn finished_above_floor(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
-    let pending = info.num_ack_pending.unsigned_abs();
-    // A work queue has removed them.
-    if info.config.ack_policy != AckPolicy::Explicit || stream.config.retention == Retention::WorkQueue {
-        return 0;
-    }
-    let (delivered, floor) = (&info.delivered, &info.ack_floor);
-    let deliveries = delivered.consumer_seq.saturating_sub(floor.consumer_seq);
-    let sequences = delivered.stream_seq.saturating_sub(floor.stream_seq);
-    deliveries.min(sequences).saturating_sub(pending)
 }
 
 /// Describes what the consumer `name` of `stream` gets again.

@@ -89,7 +89,7 @@ pub(super) fn positions(
         if let Some(exact) = state.and_then(|state| acks::position(info, state, now())) {
             let delivered = Some(exact.delivered);
             let repeats = if is_rewound {
-                acks::finished_above_floor(info, stream)
+                acks::above_held(info, stream)
             } else {
                 0
             };

@@ -360,9 +360,7 @@ impl Findings {
                 .get(ORDER_BY)
                 .is_some_and(|order| order != "none");
             let count = match acks::are_in_snapshot(old, stream, info) {
-                true if is_ordered && acks::may_hold_back(old, info) => {
-                    acks::finished_above_floor(info, stream)
-                }
+                true if is_ordered && acks::may_hold_back(old, info) => acks::above_held(info, stream),
                 true => 0,
                 false => acks::above_floor(info, stream),
             };

@@ -15,14 +15,15 @@ const HARMLESS: &str = "accounts add async backup balance batch cancel-move chec
 /// Commands without `--force` that change only what the user names: a key's value, or a mapping in the local store.
 const EXPLICIT: [&str; 2] = ["kv put", "auth account mappings rm"];
 
-/// Commands with `--force` that the table below leaves out: they delete no messages, or need a cluster or dead letters.
+/// Commands with `--force` that the table below leaves out: they delete no messages, or need a cluster, a tier or dead letters.
 const OTHERS: &str = "account backup, audit analyze, auth operator keys rm, auth account imports rm, \
     auth account exports rm, auth account keys rm, auth user add, auth user rm, auth user credential, auth operator backup, \
     auth nkey seal, auth nkey unseal, backup account, bench js pub async, bench js pub atomic, bench js pub fast, \
     bench js fetch, consumer redrive, consumer skip, consumer pause, consumer resume, consumer unpin, \
     consumer cluster step-down, consumer cluster evacuate, context rm, migrate, server cluster balance, \
     server cluster evacuate, server cluster step-down, server cluster peer-remove, server cluster rescue, \
-    server config reload, stream gaps, stream tier, stream cluster step-down, stream cluster cancel-move, stream cluster evacuate";
+    server config reload, stream gaps, stream tier, stream cluster step-down, stream cluster cancel-move, stream cluster evacuate, \
+    tier restore";
 
 /// Command lines, and what they say.
 const LOSSES: &[(&str, &str)] = &[

@@ -226,10 +226,15 @@ fn find_archive(dir: &Path) -> anyhow::Result<PathBuf> {
 pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     let dir = session.args.require("file")?;
     let backup = Backup::open(session, Path::new(dir))?;
-    if let Ok(info) = info(session, &backup.name).await {
-        backup.displaces(session, &info).await?;
+    let (name, mut begun) = (&backup.name, backup.begin(session).await);
+    if let Err(error) = &begun
+        && is_api_error(error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code)
+        && let Ok(info) = info(session, name).await
+        && backup.displaces(session, &info).await?
+    {
+        begun = backup.begin(session).await;
     }
-    let (name, subject) = (&backup.name, backup.begin(session).await?);
+    let subject = begun?;
     session.out.status(format_args!(
         "Starting restore of Stream {name:?} from file {dir:?}\n"
     ))?;

@@ -12,7 +12,7 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::deployment::Stream;
 use crate::plan::Plan;
-use crate::site::{Api, LIMIT};
+use crate::site::{Api, LIMIT, until_equal};
 
 /// The ack wait that brings held messages back, and how long one pull of a drain waits.
 const SHORT: Duration = Duration::from_millis(200);
@@ -96,6 +96,8 @@ async fn drain(side: &Api, stream: &str, config: &Value) -> Outcome<BTreeSet<Str
     if !config["pause_until"].is_null() {
         side.insist(&format!("CONSUMER.PAUSE.{consumer}"), &Value::Null)
             .await?;
+        let is_paused = async || Ok((info().await?["paused"] == true).then(|| consumer.clone()));
+        until_equal("a resumed consumer", LIMIT, is_paused).await?;
     }
     // Only now, since nats-server does not wake a push consumer that is resumed.
     let mut replies = side.0.subscribe(inbox.clone()).await?;

@@ -105,7 +105,7 @@ async fn drain(side: &Api, stream: &str, config: &Value) -> Outcome<BTreeSet<Str
     loop {
         let state = info().await?;
         let is_done = state["num_pending"] == 0 && state["num_ack_pending"] == 0;
-        // With this policy an ack would also finish the held messages before they come again.
+        // With `AckAll`, an early ack would also cover the pending messages that have not been redelivered yet.
         let has_seen_all =
             state["num_pending"] == 0 && state["num_ack_pending"].as_u64() <= Some(ids.len() as u64);
         let holds = config["ack_policy"] == "all" && !has_seen_all && started.elapsed() < LIMIT / 9;

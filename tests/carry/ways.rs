@@ -27,7 +27,7 @@ pub(crate) struct Move<'a> {
     pub(crate) proxy_faults: Arc<AtomicUsize>,
     /// The output of all commands.
     pub(crate) said: String,
-    /// The last words of the commands that have failed.
+    /// The last two lines of output of each command that has failed.
     pub(crate) failures: Vec<String>,
 }
 

@@ -98,9 +98,9 @@ pub(crate) struct History {
     pub(crate) origin: String,
     /// The last sequence of the backup that the stream was restored from, or 0.
     pub(crate) restored_seq: u64,
-    /// The time stamp of that sequence; 0 if the backup has not told it.
+    /// The time stamp of that sequence; 0 if the backup does not record it.
     pub(crate) restored_ts_ns: i64,
-    /// The identity of the stream that this backup was taken from; empty if the backup has not told it.
+    /// The identity of the stream that this backup was taken from; empty if the backup does not record it.
     pub(crate) restored_from: String,
     /// The end of the gap that precedes the next message, after a restore from a tier; otherwise 0. Until that message the
     /// stream is exactly as it was saved.

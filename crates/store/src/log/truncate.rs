@@ -14,7 +14,7 @@ use crate::traits::IgnoreRemoved;
 
 /// Longest gap that is always stored as empty slots. A longer one ends the segment.
 const GAP_MAX: u64 = 1024;
-/// A file is costlier than that many slots: its gaps may have one slot for this many bytes of a segment.
+/// On disk, empty slots are cheaper than a new file, so a gap may be as long as the segment size divided by this.
 const GAP_SLOT_BYTES: u64 = 512;
 /// Length of the tail from which any gap ends the segment, so that gaps cannot outrun the worker.
 const TAIL_SLOTS_MAX: usize = 4 * DRAIN_SLOTS;

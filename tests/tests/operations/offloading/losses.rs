@@ -92,7 +92,7 @@ async fn a_wrong_url_is_not_written_to_until_the_operator_starts_over() -> Outco
     stream.expect(1..=30).await
 }
 
-/// Overwrites the first messages of a segment. A packed one with few stubs may be shorter than one of them.
+/// Corrupts bytes near the start of a segment. The range is clamped, since a segment that has only stubs can be very short.
 fn damage(segment: &std::path::Path) -> Outcome {
     let mut content = std::fs::read(segment)?;
     let (start, end) = (100.min(content.len() / 2), 200.min(content.len()));

@@ -77,7 +77,8 @@ pub(in crate::migrate) fn are_in_snapshot(old: &Side, stream: &StreamInfo, info:
     stream.config.storage == Storage::File && !info.config.mem_storage && stream.state.bytes <= TAR_BYTES_MAX
 }
 
-/// Reads the states of the consumers of `stream`, if they tell more about one of `infos`.
+/// Reads the consumer states from a snapshot of `stream`. Skips the download unless one of `infos` has acks above its floor, or
+/// may have messages that wait for their key.
 pub(in crate::migrate) async fn states(
     old: &Side,
     stream: &StreamInfo,

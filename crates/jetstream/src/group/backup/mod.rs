@@ -378,7 +378,7 @@ impl StreamGroup {
         })
     }
 
-    /// Imports what nats-server's files have of the saved state; call once all messages are applied.
+    /// Imports source positions from nats-server's files as a saved state entry; call once all messages are applied.
     pub fn take_sources_state(&mut self, file: SourcesState) {
         let (is_current, origins) = (file.next_seq > self.state().last_seq, &self.stream.origins);
         let is_later = |(key, at): &(String, Position)| {

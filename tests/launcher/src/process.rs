@@ -3,7 +3,7 @@
 use std::io;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// A child process. Dropping it kills the process and waits for its exit.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After `SIGSTOP` it waits until all threads have stopped: on a busy machine some go on for a while.
     ///
     /// # Errors
     /// The process is known to have exited.
@@ -40,7 +40,13 @@ impl Process {
         if let Some(status) = self.status {
             return Err(io::Error::other(format!("the server has exited with {status}")));
         }
-        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal)?;
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), options)?;
+        }
+        Ok(())
     }
 
     /// Returns the exit status, or `None` while the process runs.

@@ -70,10 +70,10 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     steps.run("doc tests", || cargo::doc_tests(workspace));
     steps.run("package", || package::run(workspace, false));
     let examples = baseline::Examples::prepare(workspace);
-    background.push((
-        "baseline examples",
-        child::in_background(Priority::Low, move || examples?.run()),
-    ));
+    let examples = child::in_background(Priority::Low, move || {
+        let examples = examples?;
+        Ok((examples.compile()?, examples))
+    });
     // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
     background.push((
@@ -83,6 +83,11 @@ pub(crate) fn verify(workspace: &Workspace, is_full: bool) -> Outcome {
     if let Some(suite) = &suite {
         with_servers(workspace, suite, is_full, &mut steps);
     }
+    steps.run("baseline examples", || {
+        let (mut total, examples) = child::wait_for(examples)?;
+        total.add(&examples.run()?);
+        Ok(total)
+    });
     for (name, work) in background {
         steps.run(name, || child::wait_for(work));
     }

@@ -32,7 +32,7 @@ pub(crate) struct Examples {
 }
 
 impl Examples {
-    /// Builds the server and the libraries. [`Self::run`] then needs no lock on the target directory.
+    /// Builds the server and the libraries. [`Self::compile`] then needs no lock on the target directory.
     pub(crate) fn prepare(workspace: &Workspace) -> Result<Self> {
         let source = unpack(workspace)?;
         let server = Launcher::new(std::path::absolute(cargo::server(workspace)?)?);
@@ -54,18 +54,37 @@ impl Examples {
         })
     }
 
-    pub(crate) fn run(self) -> Result<Outcome> {
+    /// Tests the Rust blocks, and compiles the programs.
+    pub(crate) fn compile(&self) -> Result<Outcome> {
         let mut total = Outcome::default();
         for page in self.pages()? {
             total.add(&self.test_page(&page)?);
         }
+        total.add(&self.for_each_program(|path, program| {
+            child::output(self.compiler("rustc", path).arg("-o").arg(program))
+        })?);
+        Ok(total)
+    }
+
+    /// Runs each compiled program with the URL of a server of its own. They have timeouts of a second, so a low priority
+    /// would make them fail on a busy machine.
+    pub(crate) fn run(&self) -> Result<Outcome> {
+        self.for_each_program(|_, program| {
+            let server = self.server.clone().start().context("the server")?;
+            child::output(Command::new(program).arg(server.url()).current_dir(&self.source))
+        })
+    }
+
+    /// Calls `step` with the source and the executable of each program.
+    fn for_each_program(&self, step: impl Fn(&str, &Path) -> Result<String>) -> Result<Outcome> {
+        let mut total = Outcome::default();
         for folder in PROGRAMS {
             for name in clients::stems(&self.source.path().join(folder), ".rs")? {
-                let program = format!("{folder}/{name}.rs");
-                match self.run_program(&program) {
-                    Ok(()) => total.passed += 1,
+                let path = format!("{folder}/{name}.rs");
+                match step(&path, &self.source.path().join(folder).join(name)) {
+                    Ok(_) => total.passed += 1,
                     Err(error) => {
-                        let line = format!("FAILED {program} of {NAME}: {error:#}");
+                        let line = format!("FAILED {path} of {NAME}: {error:#}");
                         say(&line);
                         total.note(&line);
                         total.failed += 1;
@@ -73,10 +92,6 @@ impl Examples {
                 }
             }
         }
-        say(format_args!(
-            "examples of {NAME}: {} passed, {} failed",
-            total.passed, total.failed
-        ));
         Ok(total)
     }
 
@@ -100,15 +115,6 @@ impl Examples {
             "rustdoc has tested {found} of the {blocks} Rust blocks of {page}"
         );
         Ok(outcome)
-    }
-
-    /// Compiles a program, and runs it with the URL of a server of its own.
-    fn run_program(&self, path: &str) -> Result<()> {
-        let program = self.source.path().join(Path::new(path).with_extension(""));
-        child::output(self.compiler("rustc", path).arg("-o").arg(&program))?;
-        let server = self.server.clone().start().context("the server")?;
-        child::output(Command::new(program).arg(server.url()).current_dir(&self.source))?;
-        Ok(())
     }
 
     fn compiler(&self, name: &str, input: &str) -> Command {

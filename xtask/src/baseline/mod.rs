@@ -37,7 +37,12 @@ pub(crate) enum Task {
 
 pub(crate) fn run(workspace: &Workspace, task: &Task) -> Result<Outcome> {
     match task {
-        Task::Examples => Examples::prepare(workspace)?.run(),
+        Task::Examples => {
+            let examples = Examples::prepare(workspace)?;
+            let mut total = examples.compile()?;
+            total.add(&examples.run()?);
+            Ok(total)
+        }
         Task::Manual { pages } => manual::run(workspace, pages),
         Task::Server => {
             say(server(workspace)?.display());

@@ -242,6 +242,12 @@ impl Directory {
         members.all().into_iter().filter_map(liveness).collect()
     }
 
+    /// An online server that claims to lead `group`.
+    pub(super) fn claimant(&self, group: u64, now: Duration) -> Option<ServerId> {
+        let mut servers = self.servers.keys().copied();
+        servers.find(|id| self.claims_lead(*id, group, now))
+    }
+
     /// Round trips of the servers of `cluster` that have an open channel.
     pub(super) fn round_trips(&self, cluster: &str) -> Vec<RoundTrips> {
         let measured = |peer: &PeerState| {

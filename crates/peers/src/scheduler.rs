@@ -165,8 +165,8 @@ impl Tick<'_> {
         state.elections.on_wake(now);
         let act = state.elections.decide(now, &status, &liveness, rand::random());
         self.campaigns += usize::from(state.elections.is_campaigning());
-        let is_stale = member.may_be_stale(&status);
-        let is_idle = act.is_none() && !is_stale && !state.elections.needs_fast_polling();
+        let source = member.heartbeat_source(&status, || peers.directory.lock().claimant(*group, now));
+        let is_idle = act.is_none() && source.is_none() && !state.elections.needs_fast_polling();
         let sleeps = peers
             .groups
             .lock()
@@ -185,9 +185,12 @@ impl Tick<'_> {
             }
             member.act(act);
         }
-        let stale = is_stale.then_some((status.last, status.committed));
-        if act.is_none() && state.heartbeat_requests.is_due(now, stale) {
-            member.request_heartbeat();
+        let stale = source.map(|_| (status.last, status.committed));
+        if act.is_none()
+            && state.heartbeat_requests.is_due(now, stale)
+            && let Some(source) = source
+        {
+            member.request_heartbeat_from(source);
         }
     }
 }

@@ -110,11 +110,6 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
         } else if meta.member().has_damaged_log() {
             // Its members may be among the hidden entries, so it proposes no bootstrap.
         } else if status.members.all().is_empty() {
-            // The leader of an idle group sends heartbeats only for a second after a restart. If this server lost its
-            // disk and missed those, the leader would believe for ever that it has the whole log.
-            if let Some(leader) = leader(node) {
-                meta.member().request_heartbeat_from(leader);
-            }
             let online = candidates(node.peers());
             if online != last {
                 (last, since) = (online.clone(), meta.uptime());

@@ -308,8 +308,12 @@ impl Links {
                 Some(ElectionAction::Elect { .. })
                     if now() < registered.campaigns_from && status.leader.is_none() => {}
                 Some(action) => registered.member.act(action),
-                None if may_request_heartbeats && registered.member.may_be_stale(&status) => {
-                    registered.member.request_heartbeat()
+                None if may_request_heartbeats => {
+                    let mut servers = self.world.all_ids().into_iter();
+                    let claimant = || servers.find(|id| self.claims_leadership(*id, *group));
+                    if let Some(source) = registered.member.heartbeat_source(&status, claimant) {
+                        registered.member.request_heartbeat_from(source);
+                    }
                 }
                 None => {}
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_store::LogIndex;
+use natterjack_store::{LogIndex, seeded};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
@@ -11,13 +11,26 @@ use super::wire::Call;
 use crate::member::{Member, ServerId, Status};
 
 impl<Rt: AsyncRuntime> Member<Rt> {
-    /// Whether this follower may have missed the last entry or the commit index. The leader of an idle group sends
-    /// nothing, and its last message may predate this member's start.
+    /// The server to ask for a heartbeat, if this follower may have missed the last entry or the commit index. The leader
+    /// of an idle group sends nothing, and its last message may predate this member's start.
+    ///
+    /// A member that knows no leader asks the `claimant`, a server that claims to lead the group. If this member has lost
+    /// its disk, that leader would otherwise believe for ever that it has the whole log.
     #[must_use]
-    pub fn may_be_stale(&self, status: &Status) -> bool {
-        let has_other_leader = status.leader.is_some_and(|leader| leader != self.me);
-        has_other_leader
-            && (!self.has_leader_contact.load(Ordering::Relaxed) || status.last > status.committed)
+    pub fn heartbeat_source(
+        &self,
+        status: &Status,
+        claimant: impl FnOnce() -> Option<ServerId>,
+    ) -> Option<ServerId> {
+        let source = match status.leader {
+            None if seeded::has("claimant-unasked") => None,
+            None => claimant(),
+            Some(leader) => {
+                let has_contact = self.has_leader_contact.load(Ordering::Relaxed);
+                (!has_contact || status.last > status.committed).then_some(leader)
+            }
+        };
+        source.filter(|source| *source != self.me)
     }
 
     /// The highest commit index received from a leader since the start. This member may not have that entry yet.
@@ -49,7 +62,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Like [`Self::request_heartbeat`], for a member that has not heard from its `leader` yet.
+    /// Like [`Self::request_heartbeat`], with the `leader` that [`Self::heartbeat_source`] has returned.
     pub fn request_heartbeat_from(&self, leader: ServerId) {
         let recovery = Arc::clone(&self.recovery);
         drop(Rt::spawn(async move {

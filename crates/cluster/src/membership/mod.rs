@@ -6,7 +6,7 @@ pub mod identity;
 pub mod quorum;
 mod removal;
 
-pub(crate) use removal::leaving;
+pub(crate) use removal::{adds_departing_server, leaving};
 pub use removal::{moving_off, remove_server};
 
 use std::collections::{BTreeMap, BTreeSet};

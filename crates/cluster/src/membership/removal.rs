@@ -9,10 +9,11 @@ use natterjack_raft::member::{Members, ServerId};
 use natterjack_store::seeded;
 
 use crate::assignment::moves;
+use crate::meta::MetaState;
 use crate::node::Node;
-use crate::registry::Assigned;
+use crate::registry::{Assigned, Entry};
 use crate::rpc::{self, ask, ask_leader};
-use crate::runtime::sleep;
+use crate::runtime::{AsyncRuntime, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stream may be without a leader, and so unable to move.
@@ -102,6 +103,21 @@ pub(crate) fn leaving(node: &impl Node) -> Option<ServerId> {
     node.meta().membership.lock().leaving.0
 }
 
+/// Whether `entry` gives a new replica to a server that has begun to leave, or has left, since it was chosen.
+pub(crate) fn adds_departing_server<Rt: AsyncRuntime>(meta: &MetaState<Rt>, entry: &Entry) -> bool {
+    let added = match entry {
+        Entry::Create(assigned) => assigned.members.clone(),
+        Entry::Place { group, members, .. } => match meta.assigned(*group) {
+            Some(assigned) => members - &assigned.members,
+            None => return false,
+        },
+        _ => return false,
+    };
+    let (leaving, members) = (meta.membership.lock().leaving.0, meta.status().members.all());
+    let is_departing = |id: &ServerId| leaving == Some(*id) || !members.contains(id);
+    added.iter().any(is_departing) && !seeded::has("choice-unchecked")
+}
+
 /// The right to wait for a server's streams. Two servers that leave at once would move their streams to each other.
 struct Turn<'a, N: Node> {
     node: &'a N,
@@ -141,6 +157,12 @@ impl<N: Node> Drop for Turn<'_, N> {
 async fn await_moves<N: Node>(turn: &Turn<'_, N>, server: ServerId) -> Result<(), ApiError> {
     let (meta, mut checked) = (turn.node.meta(), None);
     loop {
+        // An assignment that was chosen before the removal began may not be committed yet.
+        let proposed = meta.last_proposal();
+        while meta.has_pending_proposal(proposed) && !seeded::has("proposals-unawaited") {
+            sleep::<N::Rt>(POLL_INTERVAL).await;
+        }
+        turn.check()?;
         let index = meta.applied();
         let changed: Vec<u64> = meta.read(|registry| {
             registry

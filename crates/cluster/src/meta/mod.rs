@@ -302,9 +302,13 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         }
     }
 
-    /// Proposes `entry`, and returns its index and outcome; `None` when this server does not lead, or stops leading meanwhile.
+    /// Proposes `entry`, and returns its index and outcome; `None` when this server does not lead, or stops leading meanwhile,
+    /// and when the entry assigns a stream to a server that is being removed.
     pub async fn propose(&self, entry: &Entry) -> Option<(u64, Applied)> {
         let term = self.ensure_cluster_id().await?;
+        if membership::adds_departing_server(self, entry) {
+            return None;
+        }
         self.propose_in(term, entry).await
     }
 
@@ -337,6 +341,16 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.member()
             .propose(term, EntryBody::Command(entry.encode()), ProposalId(proposal_id));
         receiver.await.ok()
+    }
+
+    /// The id of this server's latest proposal.
+    pub(crate) fn last_proposal(&self) -> u64 {
+        self.state.lock().proposals
+    }
+
+    /// Whether a proposal with an id up to `last` may still be committed in this term, even if its caller has given up.
+    pub(crate) fn has_pending_proposal(&self, last: u64) -> bool {
+        self.state.lock().waiting.range(..=last).next().is_some()
     }
 
     fn on_event(&self, node: &impl Node, event: MemberEvent) {

@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 240, description)
+        ..detected(name, 280, description)
     }
 }
 
@@ -102,5 +102,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "usurper-ignored",
         "an only voter that is no longer assigned keeps leading beside a later epoch",
+    ),
+    probed(
+        "claimant-unasked",
+        "an empty replica waits for a leader that believes it has the whole log",
+    ),
+    probed(
+        "proposals-unawaited",
+        "a removal ignores assignments that are not committed yet",
+    ),
+    probed(
+        "choice-unchecked",
+        "a stream is assigned to a server that was removed after it was chosen",
     ),
 ];

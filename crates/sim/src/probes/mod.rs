@@ -6,11 +6,13 @@ mod deletion;
 mod expiry;
 mod full_disk;
 mod handover;
+mod late_replica;
 mod lost_end;
 mod mirror;
 mod reads;
 mod recorder;
 mod release;
+mod removal;
 mod rig;
 mod rollback;
 mod stranger;
@@ -38,10 +40,12 @@ enum Probe {
     FullDisk,
     Watcher,
     Rollback,
+    LateReplica,
+    Removal,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 12] = [
+const TURNS: [Probe; 14] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -54,6 +58,8 @@ const TURNS: [Probe; 12] = [
     Probe::FullDisk,
     Probe::Watcher,
     Probe::Rollback,
+    Probe::LateReplica,
+    Probe::Removal,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -64,6 +70,8 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Reads => return reads::run(checks).await,
         Probe::Deletion => return deletion::run(checks).await,
         Probe::Rollback => return rollback::run(checks).await,
+        Probe::LateReplica => return late_replica::run(checks).await,
+        Probe::Removal => return removal::run(checks).await,
         Probe::DamagedKey => damaged_key::run(),
         Probe::LostEnd => lost_end::run(),
         Probe::Stranger => stranger::run(),

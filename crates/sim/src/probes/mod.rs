@@ -6,21 +6,20 @@ mod deletion;
 mod expiry;
 mod full_disk;
 mod handover;
-mod late_replica;
 mod lost_end;
 mod mirror;
 mod reads;
 mod recorder;
 mod release;
-mod removal;
 mod rig;
-mod rollback;
+mod servers;
 mod stranger;
 mod watcher;
 
 use std::error::Error;
 use std::sync::Arc;
 
+use self::servers::{late_replica, removal, rollback};
 use crate::checks::Checks;
 
 /// The error is a violation, or a failure that a probe does not expect.

@@ -23,7 +23,7 @@ use crate::world::World;
 
 const SPEC: Spec = Spec::plain(200);
 
-pub(super) async fn run(checks: &Arc<Checks>) {
+pub(in crate::probes) async fn run(checks: &Arc<Checks>) {
     let world = World::new(Vec::new(), Variant::Plain, None, checks);
     checks.copies.lock().transient.insert(SPEC.id);
     run_in(&world).await;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::cluster;
 use crate::checks::Checks;
 use crate::disk::Image;
 use crate::healing::{await_check, is_settled};
+use crate::probes::cluster;
 use crate::time::{ms, random, sleep};
 use crate::world::World;
 
-pub(super) async fn run(checks: &Arc<Checks>) {
+pub(in crate::probes) async fn run(checks: &Arc<Checks>) {
     let world = cluster::new(checks, false);
     run_in(&world).await;
     world.end();

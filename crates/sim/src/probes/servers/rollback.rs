@@ -7,10 +7,10 @@ use natterjack_cluster::LocalReplica as _;
 use natterjack_cluster::assignment::moves;
 use natterjack_raft::member::ServerId;
 
-use super::cluster::{self, STREAM};
 use crate::checks::Checks;
 use crate::disk::Image;
 use crate::healing::{await_check, is_settled, require};
+use crate::probes::cluster::{self, STREAM};
 use crate::streams::Spec;
 use crate::time::{chance, ms, sleep};
 use crate::variant::Variant;
@@ -18,7 +18,7 @@ use crate::world::World;
 
 const EPOCH: u64 = 1;
 
-pub(super) async fn run(checks: &Arc<Checks>) {
+pub(in crate::probes) async fn run(checks: &Arc<Checks>) {
     let spec = Spec {
         replicas: if chance(50) { 1 } else { 2 },
         ..Spec::plain(STREAM)

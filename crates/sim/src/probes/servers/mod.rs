@@ -1,0 +1,5 @@
+//! Probes in which a server returns with another disk, or is removed.
+
+pub(super) mod late_replica;
+pub(super) mod removal;
+pub(super) mod rollback;

@@ -150,6 +150,7 @@ impl Login {
         let (mut fetched, mut is_first) = (None, !self.is_revalidation);
         let mut key_waits = 0;
         loop {
+            let stepped_ns = clock::mono();
             let step = self.step()?;
             if std::mem::take(&mut is_first) {
                 self.log_certificate(&step);
@@ -170,7 +171,7 @@ impl Login {
                 }
                 Step::FetchKeys(issuer) if key_waits < KEY_WAITS_MAX => {
                     key_waits += 1;
-                    with_deadline(deadline, Box::pin(self.wait_for_keys(&issuer)))
+                    with_deadline(deadline, Box::pin(self.wait_for_keys(&issuer, stepped_ns)))
                         .await
                         .map_err(|_| self.deny_missing_key(&issuer, true))?;
                 }
@@ -214,10 +215,10 @@ impl Login {
     }
 
     /// A revalidation causes no fetch: its key was withdrawn, unless a reload has named another source of keys.
-    async fn wait_for_keys(&self, issuer: &str) {
+    async fn wait_for_keys(&self, issuer: &str, missed_ns: u64) {
         match self.key_cache(issuer) {
             Some(cache) if self.is_revalidation => cache.first_fetch().await,
-            Some(cache) => cache.fetch_for_login().await,
+            Some(cache) => cache.fetch_for_login(missed_ns).await,
             None => {}
         }
     }

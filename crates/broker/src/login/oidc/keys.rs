@@ -87,6 +87,8 @@ struct State {
     is_outdated: bool,
     /// The number of fetches that have ended, successfully or not.
     finished: u64,
+    /// When the last of them ended, monotonic nanoseconds.
+    finished_ns: u64,
     /// Whether the last of them has failed, so that the provider may have newer keys.
     has_failed: bool,
     /// When a login may next cause a fetch, monotonic nanoseconds.
@@ -94,9 +96,10 @@ struct State {
 }
 
 impl State {
-    /// Starts a fetch for a login, unless one is running or the last was too recent. Returns whether it did.
-    const fn request(&mut self, now_ns: u64) -> bool {
-        let is_due = !self.is_fetching && now_ns >= self.next_request_ns;
+    /// Starts a fetch for a login, unless one is running, has ended since the login looked for its key at `missed_ns`, or
+    /// was requested too recently. Returns whether it did.
+    const fn request(&mut self, missed_ns: u64, now_ns: u64) -> bool {
+        let is_due = !self.is_fetching && self.finished_ns < missed_ns && now_ns >= self.next_request_ns;
         if is_due {
             self.is_fetching = true;
             self.next_request_ns = now_ns.saturating_add(REQUEST_INTERVAL_NS);
@@ -109,7 +112,8 @@ impl State {
         self.is_fetching = true;
     }
 
-    fn on_finished(&mut self) {
+    fn on_finished(&mut self, now_ns: u64) {
+        self.finished_ns = now_ns;
         self.is_fetching = std::mem::take(&mut self.is_outdated);
         self.finished += 1;
     }
@@ -140,12 +144,13 @@ impl KeyCache {
         self.state.borrow().endpoints.clone()
     }
 
-    /// Waits for the running fetch, or for a new one. Returns at once if a new one is not allowed yet.
-    pub(in crate::login) async fn fetch_for_login(&self) {
+    /// Waits for the running fetch, or for a new one. Returns at once if a new one is not allowed yet, or if one has ended
+    /// since the login looked for its key at `missed_ns`.
+    pub(in crate::login) async fn fetch_for_login(&self, missed_ns: u64) {
         let mut seen = 0;
         self.state.send_if_modified(|state| {
             seen = state.finished;
-            state.request(clock::mono())
+            state.request(missed_ns, clock::mono())
         });
         self.wait_until(|state| !state.is_fetching || state.finished > seen)
             .await;
@@ -167,7 +172,7 @@ impl KeyCache {
         let outcome = fetched.map(|(keys, endpoints)| self.store(broker, provider, keys, endpoints));
         self.state.send_modify(|state| {
             state.has_failed = outcome.is_err();
-            state.on_finished();
+            state.on_finished(clock::mono());
         });
         outcome?;
         if self.keys().is_empty() {
@@ -263,11 +268,18 @@ mod tests {
     #[test]
     fn logins_share_a_fetch_and_cause_one_in_five_seconds() {
         let mut state = State::default();
-        assert!(state.request(1) && !state.request(2));
-        state.on_finished();
-        assert!(!state.request(REQUEST_INTERVAL_NS) && !state.is_fetching);
-        assert!(state.request(REQUEST_INTERVAL_NS + 1));
-        assert!(!state.request(u64::MAX), "a fetch is running");
+        assert!(state.request(3, 1) && !state.request(3, 2));
+        state.on_finished(2);
+        assert!(!state.request(3, REQUEST_INTERVAL_NS) && !state.is_fetching);
+        assert!(state.request(3, REQUEST_INTERVAL_NS + 1));
+        assert!(!state.request(3, u64::MAX), "a fetch is running");
+    }
+
+    #[test]
+    fn a_login_that_has_just_missed_a_fetch_starts_no_other() {
+        let mut state = State::default();
+        state.on_finished(2);
+        assert!(!state.request(1, 3) && state.request(3, 3));
     }
 
     #[test]
@@ -275,9 +287,9 @@ mod tests {
         let mut state = State::default();
         state.on_reload();
         state.on_reload();
-        state.on_finished();
+        state.on_finished(2);
         assert!(state.is_fetching);
-        state.on_finished();
+        state.on_finished(2);
         assert!(!state.is_fetching);
     }
 }

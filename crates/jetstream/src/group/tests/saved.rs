@@ -162,14 +162,15 @@ fn a_job_whose_removal_is_not_committed_is_not_in_the_backup() {
     }
 }
 
+fn sourcing(config: &mut StreamConfig) {
+    config.sources = vec![StreamSource {
+        name: "ORIGIN".into(),
+        ..StreamSource::default()
+    }];
+}
+
 #[test]
 fn a_source_does_not_copy_again_what_it_has_removed() {
-    let sourcing = |config: &mut StreamConfig| {
-        config.sources = vec![StreamSource {
-            name: "ORIGIN".into(),
-            ..StreamSource::default()
-        }];
-    };
     // The origin has another identity if it was restored too.
     for created_later_ns in [0, SECOND] {
         let (mut origin, mut world) = (World::new(|_| {}), World::new(sourcing));
@@ -188,12 +189,6 @@ fn a_source_does_not_copy_again_what_it_has_removed() {
 
 #[test]
 fn a_running_source_copies_only_what_is_new_in_a_restored_origin() {
-    let sourcing = |config: &mut StreamConfig| {
-        config.sources = vec![StreamSource {
-            name: "ORIGIN".into(),
-            ..StreamSource::default()
-        }];
-    };
     for (copied_before, is_same_stream) in [(false, true), (true, true), (true, false)] {
         let (mut origin, mut world) = (World::new(|_| {}), World::new(sourcing));
         origin.publish("s.a", "copied");

@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(20);
+/// For a test that starts two clusters, one after the other.
+const TEST_LIMIT: Duration = Duration::from_secs(120);
 
 /// The folder of the tier `cold`.
 struct Bucket(TempDir);

@@ -4,12 +4,14 @@ use std::path::Path;
 
 use async_nats::Client;
 use async_nats::jetstream::consumer::PullConsumer;
-use natterjack_tests::{Outcome, Server, cluster, eventually, fill, is_original, run, sequences, take};
+use natterjack_tests::{
+    Outcome, Server, cluster, eventually, fill, is_original, run_within, sequences, take,
+};
 use serde_json::{Value, json};
 
 use super::{
-    Bucket, LIMIT, call, cold, create, create_saved, entries, login, refused, saved, saved_count, streams,
-    tiered,
+    Bucket, LIMIT, TEST_LIMIT, call, cold, create, create_saved, entries, login, refused, saved, saved_count,
+    streams, tiered,
 };
 
 const ALL: &str = "A/COPY A/KV_K A/S A/SEALED A/SUM B/S";
@@ -123,7 +125,7 @@ async fn check_restore(server: &Server, before: &Value, replicas: u64) -> Outcom
 #[test]
 #[ignore = "slow"]
 fn a_cluster_is_restored_into_one_server() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }
@@ -136,7 +138,7 @@ fn a_cluster_is_restored_into_one_server() -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn a_cluster_is_restored_into_a_smaller_one() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }
@@ -149,7 +151,7 @@ fn a_cluster_is_restored_into_a_smaller_one() -> Outcome {
 
 #[test]
 fn a_restore_reports_what_it_cannot_do() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }
@@ -208,7 +210,7 @@ fn a_restore_reports_what_it_cannot_do() -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_restore_is_protected_and_ends_by_itself() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }
@@ -317,7 +319,7 @@ async fn check_copies_ahead(count: u64, copies_survive: bool) -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn copies_that_are_ahead_of_their_restored_origin_get_its_new_messages() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }

@@ -1,10 +1,12 @@
 //! What a restore brings back besides the messages, and where the stream continues.
 
 use async_nats::jetstream::consumer::PullConsumer;
-use natterjack_tests::{Outcome, Server, eventually, is_original, run, sequences, take};
+use natterjack_tests::{Outcome, Server, eventually, is_original, run_within, sequences, take};
 use serde_json::{Value, json};
 
-use super::{Bucket, LIMIT, call, cold, create, login, publish, refused, saved, saved_count, start};
+use super::{
+    Bucket, LIMIT, TEST_LIMIT, call, cold, create, login, publish, refused, saved, saved_count, start,
+};
 
 async fn check_state(servers: u64) -> Outcome {
     let (bucket, none) = (Bucket::new()?, json!({}));
@@ -69,7 +71,7 @@ async fn check_state(servers: u64) -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn ids_schedules_and_consumers_are_restored_and_a_gap_follows() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }
@@ -79,7 +81,7 @@ fn ids_schedules_and_consumers_are_restored_and_a_gap_follows() -> Outcome {
 
 #[test]
 fn a_restore_changes_placement_and_limits() -> Outcome {
-    run(async {
+    run_within(TEST_LIMIT, async {
         if is_original().await? {
             return Ok(());
         }

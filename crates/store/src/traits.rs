@@ -194,6 +194,13 @@ pub trait MsgStore: Send + Debug {
     /// # Errors
     /// The message exists, and is being fetched.
     fn try_load(&self, seq: Seq) -> Result<Result<Message, LoadError>, Cold>;
+    /// Reads the message of `meta`, which the stream may have removed since. Returns `None` if its tier was given up.
+    ///
+    /// # Errors
+    /// The message is offloaded, and is being fetched. That never succeeds once the tier has dropped a removed message.
+    fn try_body(&self, meta: &Meta) -> Result<Option<Message>, Cold> {
+        Ok(crate::cold::local(meta.0.clone()).ok())
+    }
     /// Reads the first message from `from` on that matches `filter`.
     ///
     /// # Errors

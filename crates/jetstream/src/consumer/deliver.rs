@@ -303,8 +303,8 @@ impl Consumer {
     }
 
     fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<NextMessage> {
-        if let Some(message) = self.next_overwritten(store) {
-            return Some(NextMessage { message, count: 1 });
+        if let ControlFlow::Break(evicted) = self.next_overwritten(now, store) {
+            return evicted.map(|message| NextMessage { message, count: 1 });
         }
         if let ControlFlow::Break(listed) = self.next_listed(now, store) {
             return listed.map(|message| NextMessage { message, count: 1 });

@@ -4,35 +4,58 @@
 //! out, the update of another key could take its place, and a list of keys would lack one that has existed all the time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use natterjack_jsapi::consumer::DeliverPolicy;
-use natterjack_store::{Batch, Message, MsgStore, Seq, seeded};
+use natterjack_store::{Batch, Cold, Message, Meta, MsgStore, Seq, Storage, seeded};
 use natterjack_subject::Filter;
 
 use super::Consumers;
 use super::config::is_ordered_reader;
 use super::machine::Consumer;
+use crate::clock::Now;
 
 /// Limit of a stream's copies, bytes. Beyond it, watchers get only the new value.
 const BYTES_MAX: usize = 64 << 20;
+/// How long a watcher waits for an offloaded value that the stream no longer has, nanoseconds. The tier may have dropped it.
+const FETCH_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// The copy of a message, which watchers share.
 #[derive(Debug)]
 struct Kept {
-    message: Message,
+    meta: Meta,
+    /// Set once the message is at hand. For an offloaded one, that is after its fetch.
+    body: OnceLock<Option<Message>>,
     /// [`Watchers::bytes`], which counts the copy while it exists.
     total: Arc<AtomicUsize>,
 }
 
+impl Kept {
+    fn load(&self, store: &dyn MsgStore) -> Result<Option<&Message>, Cold> {
+        if self.body.get().is_none() {
+            let body = store.try_body(&self.meta)?;
+            self.body.get_or_init(|| body.as_ref().and_then(detach));
+        }
+        Ok(self.body.get().and_then(Option::as_ref))
+    }
+}
+
 impl Drop for Kept {
     fn drop(&mut self) {
-        self.total
-            .fetch_sub(self.message.encoded().len(), Ordering::Relaxed);
+        self.total.fetch_sub(size(&self.meta), Ordering::Relaxed);
     }
+}
+
+fn size(meta: &Meta) -> usize {
+    usize::try_from(meta.accounted(Storage::File)).unwrap_or(usize::MAX)
+}
+
+/// Copies `message`, which would keep its whole segment mapped.
+fn detach(message: &Message) -> Option<Message> {
+    Message::check(Bytes::copy_from_slice(&message.encoded()))
 }
 
 /// One watcher's copies, by sequence.
@@ -42,6 +65,8 @@ pub(crate) struct Overwritten {
     stored: BTreeMap<u64, Arc<Kept>>,
     /// Of values that the stream no longer has. They still count as pending.
     evicted: BTreeMap<u64, Arc<Kept>>,
+    /// The evicted value that the watcher waits for, and when it gives that up, monotonic.
+    awaited: Option<(u64, u64)>,
 }
 
 impl Overwritten {
@@ -66,10 +91,16 @@ impl Overwritten {
         self.evicted.remove(&seq);
     }
 
+    fn keeps_waiting(&mut self, seq: u64, now: Now) -> bool {
+        self.awaited.take_if(|(awaited, _)| *awaited != seq);
+        let until = now.mono_ns.saturating_add(FETCH_TIMEOUT_NS);
+        now.mono_ns < self.awaited.get_or_insert((seq, until)).1
+    }
+
     /// Gives up the evicted values on the subjects of a purge, or all.
     pub(super) fn purge(&mut self, purged: Option<&Filter>) {
         self.evicted
-            .retain(|_, kept| purged.is_some_and(|purged| !purged.matches(kept.message.subject())));
+            .retain(|_, kept| purged.is_some_and(|purged| !purged.matches(kept.meta.subject())));
     }
 }
 
@@ -89,13 +120,33 @@ impl Consumer {
     }
 
     /// The first evicted value, if no stored message comes before it.
-    pub(super) fn next_overwritten(&self, store: &dyn MsgStore) -> Option<Message> {
+    fn first_evicted(&self, store: &dyn MsgStore) -> Option<Arc<Kept>> {
         let (seq, kept) = self.overwritten.evicted.first_key_value()?;
         let unlisted = || Some(store.next_meta(&self.filters, Seq(self.scan_start()))?.seq().0);
         let stored = self.last_list.seqs.front().copied().or_else(unlisted);
         stored
             .is_none_or(|stored| *seq < stored)
-            .then(|| kept.message.clone())
+            .then(|| Arc::clone(kept))
+    }
+
+    /// Breaks if an evicted value is next: with that value, or with `None` while it is being fetched.
+    pub(super) fn next_overwritten(
+        &mut self,
+        now: Now,
+        store: &dyn MsgStore,
+    ) -> ControlFlow<Option<Message>> {
+        while let Some(kept) = self.first_evicted(store) {
+            let seq = kept.meta.seq().0;
+            match kept.load(store) {
+                Ok(Some(message)) => return ControlFlow::Break(Some(message.clone())),
+                Err(cold) if self.overwritten.keeps_waiting(seq, now) => {
+                    return ControlFlow::Break(self.wait_for(now, cold));
+                }
+                Ok(None) | Err(_) => self.overwritten.forget(seq),
+            }
+            self.num_pending = self.num_pending.saturating_sub(1);
+        }
+        ControlFlow::Continue(())
     }
 }
 
@@ -104,6 +155,8 @@ impl Consumer {
 pub(super) struct Watchers {
     ids: BTreeSet<u32>,
     bytes: Arc<AtomicUsize>,
+    /// The copies of offloaded messages that are being fetched.
+    fetching: Vec<Weak<Kept>>,
 }
 
 impl Watchers {
@@ -118,17 +171,28 @@ impl Watchers {
         self.ids.remove(&id);
     }
 
-    /// Copies message `seq`, unless it is offloaded or damaged, or there is no room.
+    /// Copies message `seq`, unless it is damaged or there is no room. Starts to fetch one that is offloaded.
     fn copy(&self, store: &dyn MsgStore, seq: Seq) -> Option<Arc<Kept>> {
-        let record = store.try_load(seq).ok()?.ok()?.encoded();
-        if self.bytes.load(Ordering::Relaxed).saturating_add(record.len()) > BYTES_MAX {
+        let stored = store.meta(seq).ok()?;
+        if self.bytes.load(Ordering::Relaxed).saturating_add(size(&stored)) > BYTES_MAX {
             return None;
         }
-        // The original would keep its whole segment mapped.
-        let message = Message::check(Bytes::copy_from_slice(&record))?;
-        self.bytes.fetch_add(record.len(), Ordering::Relaxed);
+        let (meta, body) = match store.try_load(seq) {
+            Ok(loaded) => {
+                let message = detach(&loaded.ok()?)?;
+                (Meta::from(message.clone()), Some(message).into())
+            }
+            Err(_) => (stored, OnceLock::new()),
+        };
+        self.bytes.fetch_add(size(&meta), Ordering::Relaxed);
         let total = Arc::clone(&self.bytes);
-        Some(Arc::new(Kept { message, total }))
+        Some(Arc::new(Kept { meta, body, total }))
+    }
+
+    /// Takes the offloaded values that have arrived, before the tier drops them.
+    fn take_fetched(&mut self, store: &dyn MsgStore) {
+        self.fetching
+            .retain(|kept| kept.upgrade().is_some_and(|kept| kept.load(store).is_err()));
     }
 }
 
@@ -145,7 +209,7 @@ impl Consumers {
         if seeded::has("overwritten-skipped") {
             return;
         }
-        let (slots, watchers) = (&mut self.slots, &self.watchers);
+        let (slots, watchers) = (&mut self.slots, &mut self.watchers);
         let subjects = batch.records().map(|(_, record)| record.subject());
         let superseded = subjects.filter_map(|subject| Some((store.last_for(subject)?, subject)));
         for (seq, subject) in superseded.collect::<BTreeMap<_, _>>() {
@@ -158,7 +222,14 @@ impl Consumers {
                     consumer.overwritten.stored.insert(seq.0, Arc::clone(kept));
                 }
             }
+            let offloaded = copy.flatten().filter(|kept| kept.body.get().is_none());
+            watchers.fetching.extend(offloaded.as_ref().map(Arc::downgrade));
         }
+    }
+
+    /// Completes the copies whose offloaded values have been fetched.
+    pub(crate) fn complete_initial_values(&mut self, store: &dyn MsgStore) {
+        self.watchers.take_fetched(store);
     }
 
     /// Records that new messages have evicted message `seq`. Must precede [`Self::on_removed`], after which a watcher skips a

@@ -309,6 +309,14 @@ impl MsgStore for StreamLog {
         self.load_or_wait(seq)
     }
 
+    fn try_body(&self, meta: &Meta) -> Result<Option<Message>, Cold> {
+        if meta.0.is_stub() {
+            self.read_cold(meta.0.view())
+        } else {
+            Ok(Some(meta.0.clone()))
+        }
+    }
+
     fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
         self.next_or_wait(filter, from)
     }

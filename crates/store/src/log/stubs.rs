@@ -296,7 +296,7 @@ impl StreamLog {
     }
 
     /// Returns the message that `stub` stands for, or `None` if it is abandoned.
-    fn read_cold(&self, stub: RecordView<'_>) -> Result<Option<Message>, Cold> {
+    pub(super) fn read_cold(&self, stub: RecordView<'_>) -> Result<Option<Message>, Cold> {
         if self.stubs.abandoned.is_some() {
             return Ok(None);
         }

@@ -74,6 +74,51 @@ fn only_the_consumer_of_a_cold_message_waits() {
     }
 }
 
+/// A watcher of the keys 1 to 3, whose second value is offloaded. Key 1 is overwritten, and then key 2.
+fn watcher_of_overwritten_keys() -> (World, u32) {
+    set(Tier::Lacks(vec![2]));
+    let mut world = World::new(|config| config.max_msgs_per_subject = 1);
+    for n in 1..=3 {
+        world.publish(&format!("s.{n}"), &n.to_string());
+    }
+    let id = world.consumer("watcher", |config| {
+        config.durable_name.clear();
+        (config.ack_policy, config.mem_storage) = (AckPolicy::None, true);
+        config.inactive_threshold = Nanos::from_secs(600);
+        config.deliver_policy = DeliverPolicy::LastPerSubject;
+        config.filter_subject = "s.*".into();
+    });
+    world.publish("s.1", "new 1");
+    world.publish("s.2", "new 2");
+    (world, id)
+}
+
+#[test]
+fn a_watcher_waits_for_an_offloaded_value_that_is_overwritten() {
+    let (mut world, id) = watcher_of_overwritten_keys();
+    assert_eq!(world.pull(id, "5"), ["1"]);
+    assert_eq!(world.fetch(&[]), ["2", "3", "new 1", "new 2"]);
+}
+
+#[test]
+fn a_watcher_keeps_a_fetched_value_that_the_tier_then_drops() {
+    let (mut world, id) = watcher_of_overwritten_keys();
+    world.fetch(&[]);
+    world.fetch(&[2]);
+    assert_eq!(world.pull(id, "5"), ["1", "2", "3", "new 1", "new 2"]);
+}
+
+#[test]
+fn a_watcher_gives_up_an_overwritten_value_that_never_arrives() {
+    let (mut world, id) = watcher_of_overwritten_keys();
+    assert_eq!(world.pull(id, "5"), ["1"]);
+    world.advance(59 * SECOND);
+    assert!(world.take_deliveries().is_empty());
+    world.advance(2 * SECOND);
+    assert_eq!(world.take_deliveries(), ["3", "new 1", "new 2"]);
+    assert_eq!(world.group.consumer_info(id, world.now).unwrap().num_pending, 0);
+}
+
 #[test]
 fn a_pull_without_waiting_times_out_instead_of_finding_nothing() {
     let with_expiry = r#"{"batch":10,"no_wait":true,"expires":6000000000,"idle_heartbeat":2500000000}"#;

@@ -102,6 +102,11 @@ impl MsgStore for ColdStore {
         }
     }
 
+    fn try_body(&self, meta: &Meta) -> Result<Option<Message>, Cold> {
+        check(meta.seq())?;
+        self.0.try_body(meta)
+    }
+
     fn try_next(&self, filter: &FilterSet, from: Seq) -> Result<Option<Message>, Cold> {
         let next = self.0.try_next(filter, from)?;
         next.map(|message| check(message.seq()).map(|()| message))

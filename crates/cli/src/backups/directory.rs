@@ -148,11 +148,29 @@ impl Backup {
             let next =
                 next.with_context(|| format!("{} is corrupt after entry {count}", self.archive.display()))?;
             let Some(item) = next else { break };
+            if let Item::State(state, _) = &item {
+                self.check_origin(state)?;
+            }
             count += 1;
             each(item)?;
         }
         drop(unpacker);
         progress.finish();
+        Ok(())
+    }
+
+    /// Fails if the archive, which declares `state`, is from another backup than its `backup.json`.
+    fn check_origin(&self, state: &Value) -> anyhow::Result<()> {
+        let ends = [state, &self.meta["state"]].map(lenient::<StreamState>);
+        // A backup that was edited or recorded declares no time.
+        let have_times = !state["last_ts"].is_null() && !self.meta["state"]["last_ts"].is_null();
+        if ends[0].last_seq != ends[1].last_seq || have_times && ends[0].last_ts != ends[1].last_ts {
+            let [archive, meta] = ends.map(|end| format!("sequence {} at {}", end.last_seq, end.last_ts));
+            bail!(
+                "{} is from another backup than its {META}: it ends with {archive}, not {meta}",
+                self.archive.display()
+            );
+        }
         Ok(())
     }
 

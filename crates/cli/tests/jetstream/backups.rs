@@ -266,6 +266,23 @@ fn a_backup_is_read_and_edited_without_a_server() {
 }
 
 #[test]
+fn an_archive_of_another_backup_is_not_valid() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let at = dir.path().display();
+    for name in ["A", "B"] {
+        ok(&server, &format!("str add {name} --subjects {name} --defaults"));
+        ok(&server, &format!("pub -J {name} x"));
+        ok(&server, &format!("backup stream {name} {at}/{name}"));
+    }
+    let [from, to] = ["A", "B"].map(|name| dir.path().join(name).join("stream.arc.s2"));
+    std::fs::copy(from, to).unwrap();
+    ok(&server, &format!("backup validate {at}/A"));
+    let error = fails(&server, &format!("backup validate {at}/B"));
+    assert!(error.contains("is from another backup"), "{error}");
+}
+
+#[test]
 fn names_in_a_backup_are_hidden_and_found_again() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();

@@ -38,6 +38,12 @@ fn the_plan_names_what_is_needed_and_changes_nothing() -> Outcome {
             said.contains("max_payload: 1048576") && said.contains("Nothing is needed first"),
             "{said}"
         );
+        let mistyped = ["--cutover", "-f", "--exclude", "BIG,BOTH,BOHT"];
+        let done = end(start(old.url(), new.url(), &mistyped)?).await?;
+        assert!(
+            !done.status.success() && done.stderr.contains(r#"neither side has "BOHT""#),
+            "{done:?}"
+        );
         assert_eq!(
             ask(&after, "STREAM.NAMES", &Value::Null).await?["streams"],
             json!(["BOTH"])
@@ -201,6 +207,11 @@ fn several_accounts_move_together() -> Outcome {
         let shared = ["--from", &url(&old, "b"), "--to", &url(&new, "a")];
         let refused = end(start(&url(&old, "a"), &url(&new, "a"), &shared)?).await?;
         assert!(refused.stderr.contains("are the same account"), "{refused:?}");
+        let refused = end(start(&url(&old, "a"), &url(&new, "b"), &shared)?).await?;
+        assert!(
+            !refused.status.success() && refused.stderr.contains("the account a would move to b"),
+            "{refused:?}"
+        );
         let flags = [
             "--from",
             &url(&old, "b"),

@@ -1,10 +1,11 @@
-//! Finds the accounts that a migration leaves out, through a user of the old side's system account.
+//! Checks the choice of accounts: finds those that are paired wrongly, and those that a migration leaves out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use crate::migrate::account::Account;
+use crate::migrate::copy::Sides;
 use crate::migrate::side::Side;
 use crate::server::meta::has_offline_servers;
 use crate::server::system::{Paged, gather_pages, gather_until};
@@ -28,6 +29,23 @@ async fn account_of(side: &Side) -> Option<String> {
     let response = side.session.request("$SYS.REQ.USER.INFO", &[]).await.ok()?;
     let response: Value = serde_json::from_slice(response.payload()).ok()?;
     Some(response["data"]["account"].as_str()?.to_owned())
+}
+
+/// Describes each old account that is paired with another one's namesake, while its own namesake is in another pair.
+pub(super) async fn swapped(accounts: &[Account]) -> Vec<String> {
+    let mut pairs = Vec::new();
+    for Sides { old, new, .. } in accounts.iter().map(|account| &account.sides) {
+        if accounts.len() > 1 {
+            pairs.extend(account_of(old).await.zip(account_of(new).await));
+        }
+    }
+    let is_swapped = |(old, new): &&(String, String)| {
+        old != new && pairs.iter().any(|pair| pair.1 == *old) && pairs.iter().any(|pair| pair.0 == *new)
+    };
+    let describe = |(old, new): &(String, String)| {
+        format!("each --to in the order of its --from: the account {old} would move to {new}")
+    };
+    pairs.iter().filter(is_swapped).map(describe).collect()
 }
 
 /// Describes each account with streams that the `system` user sees, and that none of `accounts` moves.

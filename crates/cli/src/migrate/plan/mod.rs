@@ -71,16 +71,37 @@ pub(super) async fn check(session: &Session, accounts: &[Account], systems: &[Si
         plan.is_blocked |= !findings.needs.is_empty();
         plan.repeats.extend(findings.repeats);
     }
+    let mut needs = accounts::swapped(accounts).await;
+    if !plan.is_blocked {
+        needs.extend(unknown_exclusions(session, accounts).await?);
+    }
     for system in systems {
-        for need in accounts::uncovered(system, accounts).await? {
-            log(format_args!("Needed first: {need}"));
-            plan.is_blocked = true;
-        }
+        needs.extend(accounts::uncovered(system, accounts).await?);
+    }
+    for need in needs {
+        log(format_args!("Needed first: {need}"));
+        plan.is_blocked = true;
     }
     if !plan.is_blocked && session.args.is_on("plan") {
         session.out.status(format_args!("Nothing is needed first."))?;
     }
     Ok(plan)
+}
+
+/// Describes each `--exclude` that names no stream. After a typing error, the stream that was meant would be closed.
+async fn unknown_exclusions(session: &Session, accounts: &[Account]) -> anyhow::Result<Vec<String>> {
+    let mut unknown = session.args.list("exclude");
+    for side in accounts
+        .iter()
+        .flat_map(|account| [&account.sides.old, &account.sides.new])
+    {
+        if !unknown.is_empty() {
+            let names = side.stream_names().await?;
+            unknown.retain(|name| !names.contains(name));
+        }
+    }
+    let describe = |name| format!("an existing stream in --exclude: neither side has {name:?}");
+    Ok(unknown.into_iter().map(describe).collect())
 }
 
 async fn check_account(session: &Session, account: &Account) -> anyhow::Result<Findings> {

@@ -19,6 +19,7 @@ use crate::preview;
 use crate::session::{Session, is_api_error, parse_response};
 use crate::stream::select_stream;
 use crate::typed::from_value;
+use crate::view::human::first_few;
 use crate::view::output::log;
 use crate::view::{Cell, Sheet, Table, outln};
 
@@ -172,6 +173,12 @@ fn cells(saved: &SavedStream) -> [Cell; 5] {
         Cell::from(saved.saved_seq),
         Cell::time(saved.saved_time),
     ]
+}
+
+/// Names the first few of `streams`, each with its account.
+fn names<'a>(streams: impl Iterator<Item = &'a SavedStream>) -> String {
+    let names = Vec::from_iter(streams.map(|saved| format!("{} > {}", saved.account, saved.stream)));
+    first_few(names.iter().map(String::as_str))
 }
 
 fn print_streams(session: &Session, title: &str, streams: &[SavedStream]) -> anyhow::Result<()> {

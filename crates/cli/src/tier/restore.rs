@@ -1,11 +1,11 @@
 //! `tier restore`. The server answers only when the restore is complete, and forgets the request when its leader changes.
 //! So the request is repeated, which continues the restore, and an answer to any of the repeats counts.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use natterjack_client::Message;
 use natterjack_jsapi::errors::STREAM_NAME_EXIST;
 use natterjack_jsapi::extensions::tier::{FENCED, SavedStream, SavedStreams, TIER_RESTORE};
@@ -144,14 +144,30 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let can_watch = !session.client().await?.server_info().acc_is_sys;
     let progress = Progress::new(can_watch && args.is_on("progress"), total, Unit::Messages);
     let restored = tokio::select! {
-        restored = wait(session, TIER_RESTORE, &request, &streams) => restored?,
+        restored = wait(session, TIER_RESTORE, &request, &streams) => restored?.streams,
         never = watch(session, &streams, &progress), if can_watch => match never {},
     };
     progress.complete();
     if is_changed && restored.iter().any(|saved| saved.existed) {
         log("Streams that were already there keep their settings; `stream edit` changes them");
     }
-    print(session, &restored)
+    print(session, &restored)?;
+    check_current(&restored, &streams)
+}
+
+/// Fails if a stream of an earlier drill is older than the copy in its tier, which was `listed` before this restore began.
+fn check_current(restored: &[SavedStream], listed: &[SavedStream]) -> anyhow::Result<()> {
+    let saved_at = HashMap::<_, _>::from_iter(listed.iter().map(|saved| (&saved.id, saved.saved_time.0)));
+    let is_outdated = |own: &&SavedStream| {
+        own.existed && own.read_only && saved_at.get(&own.id).is_some_and(|at| *at > own.saved_time.0)
+    };
+    let outdated = Vec::from_iter(restored.iter().filter(is_outdated));
+    ensure!(
+        outdated.is_empty(),
+        "the tier has a later state of streams that were restored earlier: {}; delete them here to restore that",
+        super::names(outdated.into_iter())
+    );
+    Ok(())
 }
 
 fn outcome(reply: Option<Message>) -> anyhow::Result<Value> {
@@ -168,7 +184,7 @@ pub(super) async fn wait(
     call: &str,
     request: &Value,
     streams: &[SavedStream],
-) -> anyhow::Result<Vec<SavedStream>> {
+) -> anyhow::Result<SavedStreams> {
     let client = session.client().await?;
     let (subject, inbox) = (
         format!("{}{call}", session.context.api_prefix()),
@@ -192,16 +208,17 @@ pub(super) async fn wait(
             }
         };
         match timeout(interval, answer).await {
-            Ok(Ok(response)) => return Ok(from_value::<SavedStreams>(&response)?.streams),
+            Ok(Ok(response)) => return from_value(&response),
             Ok(Err(error)) if is_repeat && is_api_error(&error, STREAM_NAME_EXIST.err_code) => {
                 // The first request may have completed the restore just before this retry.
                 if let Ok(Ok(response)) = timeout(RETRY_DELAY, replies.next()).await.map(outcome) {
-                    return Ok(from_value::<SavedStreams>(&response)?.streams);
+                    return from_value(&response);
                 }
-                return restored(session, streams)
-                    .await
-                    .map(|saved| vec![saved])
-                    .ok_or(error);
+                let mut response = SavedStreams::default();
+                response
+                    .streams
+                    .push(restored(session, streams).await.ok_or(error)?);
+                return Ok(response);
             }
             Ok(Err(error)) if error.is::<NoJetStream>() || is_api_error(&error, NO_META_LEADER) => {
                 retries += 1;

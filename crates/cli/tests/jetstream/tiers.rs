@@ -80,6 +80,46 @@ fn streams_are_saved_listed_and_restored() {
 }
 
 #[test]
+fn a_save_names_the_streams_without_a_tier() {
+    let bucket = tempfile::tempdir().unwrap();
+    let server = server(bucket.path());
+    ok(&server, "str add POLICED --subjects p --defaults");
+    ok(
+        &server,
+        "str add PHANTOM --subjects m --storage memory --defaults",
+    );
+    ok(&server, "str add LOCAL --subjects l --defaults");
+    let said = run(&server, "tier save cold");
+    assert_has(&said.out, &["POLICED"]);
+    assert_has(&said.err, &["not saved", "$G > LOCAL", "$G > PHANTOM"]);
+    assert!(!said.err.contains("POLICED"), "{}", said.err);
+}
+
+#[test]
+fn a_repeated_drill_fails_if_the_tier_has_moved_on() {
+    let bucket = tempfile::tempdir().unwrap();
+    let live = server(bucket.path());
+    let tier = format!(r#"url: "file://{}", read_only: true"#, bucket.path().display());
+    let drill = Server::configured(&format!("jetstream {{ tiers {{ cold {{ {tier} }} }} }}"));
+    let publish_and_save = || {
+        ok(&live, "pub -J p x");
+        ok(&live, "tier save cold");
+    };
+    ok(&live, "str add POLICED --subjects p --defaults");
+    publish_and_save();
+    ok(&drill, "tier restore cold");
+    assert_has(&ok(&drill, "tier restore cold"), &["already there"]);
+    publish_and_save();
+    assert_has(
+        &fails(&drill, "tier restore cold"),
+        &["a later state", "$G > POLICED"],
+    );
+    ok(&drill, "str rm POLICED -f");
+    ok(&drill, "tier restore cold");
+    assert_eq!(json(&drill, "str state POLICED -j")["state"]["messages"], 2);
+}
+
+#[test]
 fn losing_the_backup_needs_force() {
     let bucket = tempfile::tempdir().unwrap();
     let server = server(bucket.path());

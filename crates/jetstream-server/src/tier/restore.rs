@@ -231,6 +231,7 @@ impl Restore<'_> {
             (listed.saved_seq, listed.saved_time) = (own.saved_seq, GoTime(own.saved_ns));
         }
         listed.inherited = progress.is_inherited;
+        listed.read_only = self.tier.options().read_only;
         Ok(listed)
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use natterjack_cluster::LEVEL_RESTORES;
-use natterjack_jsapi::extensions::tier::{FENCED, OK, SaveRequest, SavedStream};
+use natterjack_jsapi::extensions::tier::{FENCED, OK, SaveRequest, SavedStream, SavedStreams};
 use natterjack_jsapi::stream::Storage;
 use natterjack_jsapi::{ApiError, GoTime, errors};
 use tokio::time::{sleep, timeout_at};
@@ -56,20 +56,21 @@ async fn save(stream: &ListedStream, is_forced: bool, patience: Duration) -> Res
     }
 }
 
-/// Saves `stream` if it has the tier `tier`, and completes `listed`. Returns whether it has.
-async fn save_in(tier: &str, stream: &ListedStream, listed: &mut SavedStream) -> Result<bool, ApiError> {
-    let progress = stream.progress().await;
-    if progress
-        .ok_or_else(|| unavailable("the stream has no leader".into()))?
-        .tier
-        != tier
-    {
-        return Ok(false);
+/// Saves `stream` if it has the tier `tier`, and completes `listed`. Returns the stream's tier, which is empty if it has none.
+async fn save_in(tier: &str, stream: &ListedStream, listed: &mut SavedStream) -> Result<String, ApiError> {
+    if stream.config().storage != Storage::File {
+        return Ok(String::new());
     }
-    if let Some(own) = save(stream, true, FAILURE_TIMEOUT).await?.folder {
+    let progress = stream.progress().await;
+    let own_tier = progress
+        .ok_or_else(|| unavailable("the stream has no leader".into()))?
+        .tier;
+    if own_tier == tier
+        && let Some(own) = save(stream, true, FAILURE_TIMEOUT).await?.folder
+    {
         (listed.id, listed.saved_seq, listed.saved_time) = (own.id, own.saved_seq, GoTime(own.saved_ns));
     }
-    Ok(true)
+    Ok(own_tier)
 }
 
 /// Handles `TIER.SAVE`, on a standalone server or the meta leader. `requester` is `None` for the system account.
@@ -77,7 +78,7 @@ pub(crate) async fn run(
     jetstream: &JetStream,
     requester: Option<&str>,
     request: &SaveRequest,
-) -> Result<Vec<SavedStream>, ApiError> {
+) -> Result<SavedStreams, ApiError> {
     let tier = tier_for(jetstream, requester, &request.tier)?;
     let [owner, name] =
         [&request.account, &request.stream].map(|text| Some(&**text).filter(|text| !text.is_empty()));
@@ -93,8 +94,8 @@ pub(crate) async fn run(
     }
     let mut saves = Vec::new();
     for account in accounts_with_streams(jetstream, requester.or(owner)).await? {
-        let streams = StreamDirectory::of(&account)
-            .list(|config| config.storage == Storage::File && name.is_none_or(|name| name == config.name));
+        let streams =
+            StreamDirectory::of(&account).list(|config| name.is_none_or(|name| name == config.name));
         for stream in streams {
             let mut listed = SavedStream::default();
             (listed.account, listed.stream) =
@@ -103,20 +104,22 @@ pub(crate) async fn run(
         }
     }
     let results: Vec<_> = stream::iter(saves).buffered(STREAMS_MAX).collect().await;
-    let (mut saved, mut failures) = (Vec::new(), Vec::new());
+    let (mut response, mut failures) = (SavedStreams::default(), Vec::new());
     for (result, listed) in &results {
         match result {
-            Ok(has_tier) => saved.extend(has_tier.then(|| listed.clone())),
+            Ok(tier) if *tier == request.tier => response.streams.push(listed.clone()),
+            Ok(tier) => response.unsaved.extend(tier.is_empty().then(|| listed.clone())),
             Err(error) => failures.push((listed, error.clone())),
         }
     }
+    let saved = response.streams.len();
     match name {
-        _ if !failures.is_empty() => Err(summary("saved", saved.len(), &failures, errors::stream_general)),
-        Some(name) if saved.is_empty() => Err(errors::stream_general(format_args!(
+        _ if !failures.is_empty() => Err(summary("saved", saved, &failures, errors::stream_general)),
+        Some(name) if saved == 0 => Err(errors::stream_general(format_args!(
             "no stream {name:?} has the tier {:?}",
             request.tier
         ))),
-        _ => Ok(saved),
+        _ => Ok(response),
     }
 }
 

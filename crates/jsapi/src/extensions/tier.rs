@@ -384,6 +384,8 @@ go_struct! {
         existed: bool => "existed", omit;
         /// After a restore: [`TierStatus::inherited`].
         inherited: bool => "inherited", omit;
+        /// After a restore: whether the tier is read-only here, so that the stream does not follow its later saves.
+        read_only: bool => "read_only", omit;
     }
 }
 
@@ -393,6 +395,8 @@ go_struct! {
     pub struct SavedStreams: "SavedStreams" {
         /// The streams, by account and name.
         streams: Vec<SavedStream> => "streams", keep;
+        /// After a save: the account and the name of each selected stream that has no tier.
+        unsaved: Vec<SavedStream> => "unsaved", omit;
     }
 }
 

@@ -94,15 +94,21 @@ pub(in crate::api) fn tier_call(
     let permit = jetstream.tier_requests.admit(account, call)?;
     let (jetstream, account) = (Arc::clone(jetstream), account.map(str::to_owned));
     let work = async move {
-        let (_permit, mut saved) = (permit, SavedStreams::default());
-        let account = account.as_deref();
-        saved.streams = match params {
+        let (_permit, account) = (permit, account.as_deref());
+        let listed = |streams| {
+            let mut saved = SavedStreams::default();
+            saved.streams = streams;
+            saved
+        };
+        let saved = match params {
             Params::List(params) if params.tier.is_empty() => {
-                list_all(&jetstream, account, &params.stream).await?
+                listed(list_all(&jetstream, account, &params.stream).await?)
             }
-            Params::List(params) => listing::list(&jetstream, account, &params.tier, &params.stream).await?,
+            Params::List(params) => {
+                listed(listing::list(&jetstream, account, &params.tier, &params.stream).await?)
+            }
             Params::Save(params) => save::run(&jetstream, account, &params).await?,
-            Params::Restore(params) => restore::run(&jetstream, account, &params).await?,
+            Params::Restore(params) => listed(restore::run(&jetstream, account, &params).await?),
         };
         let mut out = Vec::new();
         response::record(&mut out, kind, &saved);

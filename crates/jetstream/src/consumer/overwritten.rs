@@ -53,7 +53,7 @@ fn size(meta: &Meta) -> usize {
     usize::try_from(meta.accounted(Storage::File)).unwrap_or(usize::MAX)
 }
 
-/// Copies `message`, which would keep its whole segment mapped.
+/// Copies `message` to the heap. Holding the original would keep its whole segment file mapped.
 fn detach(message: &Message) -> Option<Message> {
     Message::check(Bytes::copy_from_slice(&message.encoded()))
 }
@@ -65,7 +65,7 @@ pub(crate) struct Overwritten {
     stored: BTreeMap<u64, Arc<Kept>>,
     /// Of values that the stream no longer has. They still count as pending.
     evicted: BTreeMap<u64, Arc<Kept>>,
-    /// The evicted value that the watcher waits for, and when it gives that up, monotonic.
+    /// The sequence of the evicted value that is being fetched, and the monotonic deadline of that wait.
     awaited: Option<(u64, u64)>,
 }
 
@@ -129,7 +129,8 @@ impl Consumer {
             .then(|| Arc::clone(kept))
     }
 
-    /// Breaks if an evicted value is next: with that value, or with `None` while it is being fetched.
+    /// Returns `Break(Some(value))` if an evicted value is the next to deliver, and `Break(None)` while that value is still
+    /// being fetched from the tier. `Continue` means that the next delivery comes from the store.
     pub(super) fn next_overwritten(
         &mut self,
         now: Now,
@@ -227,7 +228,7 @@ impl Consumers {
         }
     }
 
-    /// Completes the copies whose offloaded values have been fetched.
+    /// Keeps the overwritten initial values that have arrived from the tier, so that watchers can still deliver them.
     pub(crate) fn complete_initial_values(&mut self, store: &dyn MsgStore) {
         self.watchers.take_fetched(store);
     }

@@ -96,8 +96,8 @@ struct State {
 }
 
 impl State {
-    /// Starts a fetch for a login, unless one is running, has ended since the login looked for its key at `missed_ns`, or
-    /// was requested too recently. Returns whether it did.
+    /// Starts a fetch for a login that had a cache miss at `missed_ns`, and returns whether it did. It starts none if a
+    /// fetch is running, if one has finished since that miss, or if the rate limit forbids it.
     const fn request(&mut self, missed_ns: u64, now_ns: u64) -> bool {
         let is_due = !self.is_fetching && self.finished_ns < missed_ns && now_ns >= self.next_request_ns;
         if is_due {

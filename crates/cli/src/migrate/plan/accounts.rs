@@ -31,7 +31,7 @@ async fn account_of(side: &Side) -> Option<String> {
     Some(response["data"]["account"].as_str()?.to_owned())
 }
 
-/// Describes each old account that is paired with another one's namesake, while its own namesake is in another pair.
+/// Describes each pair of `--from` and `--to` whose account names are crossed, as in A to B together with B to A.
 pub(super) async fn swapped(accounts: &[Account]) -> Vec<String> {
     let mut pairs = Vec::new();
     for Sides { old, new, .. } in accounts.iter().map(|account| &account.sides) {

@@ -62,7 +62,7 @@ async fn run_in(world: &World) -> Option<()> {
         remove_server(&*leader, id).await
     };
     let (_may_be_refused, removed) = join(create, remove).await;
-    // A repair may have assigned the stream elsewhere already.
+    // Check the disk too: the meta leader may already have reassigned the stream, while its data is still on this server.
     let is_home = world.assigned(&SPEC).is_some_and(|assigned| {
         let stores = |server: Arc<Server>| server.stored().contains(&assigned.group);
         assigned.members.contains(&id) || world.server(id).is_some_and(stores)

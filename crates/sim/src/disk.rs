@@ -137,7 +137,10 @@ impl ServerDisk {
         let state = self.state.lock();
         if let Some(Health::Damaged(reports)) = state.store.as_ref().map(Store::health) {
             let found = format!("{} finds {reports:?}", self.me);
-            if state.is_faulty {
+            // A replica that lags while its stream leaves the tier loses its offloaded messages, and gets them from its
+            // peers. The final checks require that repair.
+            let has_missed_download = |report: &String| report.ends_with("a tier that is gone");
+            if state.is_faulty || reports.iter().all(has_missed_download) {
                 self.checks.trace(format_args!("{found}"));
             } else {
                 self.checks

@@ -185,8 +185,10 @@ pub(crate) async fn install_snapshot<N: Node>(node: &N, needed: NeedsSnapshot) -
     old.stop().await;
     save_checkpoint::<N::Rt>(meta.log.log(), at, &head.state).await?;
     meta.replace(node, registry);
-    meta.set_applied(at);
     let restart = meta.driver.lock().restart(applied_state);
     let started = restart.await;
-    meta.driver.lock().install(started).map_err(|e| e.to_string())
+    // Whoever waits for this index reads the membership next, and must get that of the new member.
+    let mut driver = meta.driver.lock();
+    meta.set_applied(at);
+    driver.install(started).map_err(|e| e.to_string())
 }

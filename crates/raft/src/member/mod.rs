@@ -189,6 +189,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
             .await
             .map_err(|error| io::Error::other(error.to_string()))?;
+        // Until openraft's task has run, its metrics show an empty log and no members. It reports a failure there too.
+        let _failure_is_in_status = raft.with_raft_state(|_| ()).await;
         let recovery = Recovery::new(
             me,
             start.servers,

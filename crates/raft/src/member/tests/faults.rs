@@ -356,3 +356,18 @@ fn a_longer_log_of_an_earlier_epoch_does_not_follow_a_promoted_member() {
         assert!(promoted.status().leads);
     });
 }
+
+#[test]
+fn a_member_has_its_log_and_members_in_its_status_from_the_start() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Recorder<disk::SimLog>>::new(ALL, false);
+        world.bootstrap_with(&ALL).await;
+        world.publish_until_committed(b"one").await;
+        let id = world.leader().await;
+        world.power_cut(id).await;
+        world.start(id).await;
+        let status = world.member(id).unwrap().status();
+        assert_eq!(status.members.all(), ALL.into());
+        assert!(status.last.is_some());
+    });
+}

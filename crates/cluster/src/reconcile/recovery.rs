@@ -14,7 +14,7 @@
 //! after a gap in its sequences.
 //!
 //! Surveys and vote permissions are volatile, and are repeated after a crash. A promotion and a recreation are each a
-//! single log entry.
+//! single log entry. The meta state records a promotion before it happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::assignment::{has_moved, servers_of};
 use crate::membership::quorum::LOST_AFTER;
 use crate::peer::LEVEL_READS;
-use crate::registry::Assigned;
+use crate::registry::{Assigned, before_promotion};
 use crate::rpc::{self, ask_all, ask_meta_leader, confirm};
 use crate::runtime::timeout;
 use crate::{LocalReplica as _, Node, Notice};
@@ -83,6 +83,10 @@ struct Survey {
     unresponsive: BTreeSet<ServerId>,
     /// Servers of an earlier version, which do not promote a replica that can be elected.
     outdated: BTreeSet<ServerId>,
+    /// A replica of a lower epoch has missed a promotion.
+    promoted_epoch: u64,
+    /// Whether the meta state is being rescued, and so may lack the record of a promotion.
+    is_rescuing: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,14 +155,20 @@ impl Survey {
         }
     }
 
-    /// Whether entries may have been committed that the longest log, on server `best`, lacks: a majority of its voters is
-    /// gone, or may have had a longer one.
+    /// Whether entries may have been committed that the longest log, on server `best`, lacks: it has missed a promotion, or
+    /// a majority of its voters is gone or may have had a longer one.
     fn may_lack_entries(&self, best: ServerId) -> bool {
         let is_unsure = |id: &&ServerId| self.copies.get(id).is_none_or(|copy| copy.may_have_lost_end);
-        let is_majority =
-            |voters: &BTreeSet<ServerId>| 2 * voters.iter().filter(is_unsure).count() > voters.len();
+        // Half of the voters commit nothing alone, unless they were promoted.
+        let may_have_committed = |voters: &BTreeSet<ServerId>| {
+            let twice_unsure = 2 * voters.iter().filter(is_unsure).count();
+            twice_unsure > voters.len() || (twice_unsure == voters.len() && self.is_rescuing)
+        };
         self.copies.get(&best).is_none_or(|copy| {
-            copy.has_lost_sequences || copy.voters.is_empty() || copy.voters.iter().any(is_majority)
+            copy.has_lost_sequences
+                || (copy.epoch < self.promoted_epoch && !seeded::has("promotion-forgotten"))
+                || copy.voters.is_empty()
+                || copy.voters.iter().any(may_have_committed)
         })
     }
 
@@ -281,6 +291,8 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
             .filter(|peer| peer.is_before(LEVEL_READS))
             .map(|peer| peer.id)
             .collect(),
+        promoted_epoch: meta.read(|registry| registry.promoted_epoch(group)),
+        is_rescuing: node.is_rescuing(),
         ..Survey::default()
     };
     for id in servers {
@@ -321,16 +333,21 @@ async fn promote<N: Node>(
     survey: &Survey,
     last: Position,
 ) -> Result<(), String> {
-    // Using the meta index orders promotions that are unaware of each other.
-    let epoch = survey
-        .copies
-        .values()
-        .map(|copy| copy.epoch + 1)
-        .fold(node.meta().applied(), u64::max);
     let Some(member) = replica.suspend(None).await else {
         return Ok(());
     };
     member.stop().await;
+    let record = rpc::RecordDurables {
+        group: assigned.group,
+        changes: before_promotion(),
+    };
+    let Some(index) = ask_meta_leader(node, &record).await else {
+        replica.resume();
+        return Ok(());
+    };
+    // Using the meta index orders promotions that are unaware of each other.
+    let epochs = survey.copies.values().map(|copy| copy.epoch + 1);
+    let epoch = epochs.fold(index, u64::max);
     node.notify(Notice::Promoting(assigned, last));
     let promoted = if survey.may_lack_entries(node.me()) {
         member
@@ -370,6 +387,11 @@ fn announce_promotion(node: &impl Node, assigned: &Assigned, survey: &Survey) {
             assigned.account,
             assigned.config.name
         );
+    } else if copy.epoch < survey.promoted_epoch {
+        node.notify(Notice::Loss(
+            assigned,
+            "the replica that was promoted in place of this one is lost",
+        ));
     } else if voters.len() > 1 {
         node.notify(Notice::Loss(
             assigned,
@@ -457,7 +479,7 @@ mod tests {
                 .map(|(id, entries)| (*id, report(*entries)))
                 .collect(),
             unresponsive: unresponsive.iter().copied().collect(),
-            outdated: BTreeSet::new(),
+            ..Survey::default()
         }
     }
 
@@ -498,6 +520,22 @@ mod tests {
             (alone.decide(), alone.may_lack_entries(2)),
             (Decision::Promote(2, END), false)
         );
+    }
+
+    #[test]
+    fn one_of_two_replicas_continues_after_a_gap_if_it_may_have_missed_a_promotion() {
+        let outcome = |promoted_epoch, epoch, is_rescuing| {
+            let mut pair = survey(&[(1, 0), (2, 9)], &[]);
+            (pair.promoted_epoch, pair.is_rescuing) = (promoted_epoch, is_rescuing);
+            pair.copies.get_mut(&1).unwrap().may_have_lost_end = true;
+            let survivor = pair.copies.get_mut(&2).unwrap();
+            (survivor.voters, survivor.epoch) = (vec![[1, 2].into()], epoch);
+            (pair.decide(), pair.may_lack_entries(2))
+        };
+        assert_eq!(outcome(0, 0, false), (Decision::Elect(END), false));
+        assert_eq!(outcome(7, 7, false), (Decision::Elect(END), false));
+        assert_eq!(outcome(7, 0, false), (Decision::Promote(2, END), true));
+        assert_eq!(outcome(0, 0, true), (Decision::Promote(2, END), true));
     }
 
     #[test]

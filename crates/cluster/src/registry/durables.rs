@@ -15,7 +15,9 @@ const NO_GROUP: u64 = 0;
 /// A name that no consumer can have. Its record precedes a recreation, and so tells the new replicas of it in a form that
 /// every version keeps. The first leader removes it, like the record of any consumer that the stream lacks.
 const RECREATED: &str = "*";
-/// The text of that record. It must not decode as a configuration, as an empty one does, or the leader would make a consumer of it.
+/// Another such name. Its record precedes each promotion and stays, so that a replica which has missed one finds out.
+const PROMOTED: &str = "*promoted";
+/// The text of both records. It must not decode as a configuration, as an empty one does, or the leader would make a consumer of it.
 const NO_CONFIG: &str = "recreated";
 
 /// Configurations by name, each with the index of the entry that recorded it.
@@ -52,6 +54,11 @@ pub(super) fn entry(group: u64, text: String) -> Option<Entry> {
     })
 }
 
+/// The changes to record before a replica is promoted, see [`Registry::promoted_epoch`].
+pub(crate) fn before_promotion() -> Vec<(String, Option<String>)> {
+    vec![(PROMOTED.to_owned(), Some(NO_CONFIG.to_owned()))]
+}
+
 impl Entry {
     /// The entry to commit before the stream of `group` is recreated, see [`Registry::is_recreated`].
     pub(crate) fn before_recreation(group: u64) -> Self {
@@ -63,16 +70,26 @@ impl Entry {
 }
 
 impl Registry {
+    fn recorded_at(&self, group: u64, name: &str) -> Option<u64> {
+        Some(self.durables.get(&group)?.get(name)?.0)
+    }
+
     /// Whether `group` replaces one that has lost all replicas. It may stop being true once the group has a leader.
     pub(crate) fn is_recreated(&self, group: u64) -> bool {
-        let record = self.durables(group).and_then(|recorded| recorded.get(RECREATED));
-        record.is_some_and(|(index, _)| *index < group)
+        self.recorded_at(group, RECREATED)
+            .is_some_and(|index| index < group)
+    }
+
+    /// The lowest epoch that the latest promotion in `group` can have begun, or 0 if there was none.
+    pub(crate) fn promoted_epoch(&self, group: u64) -> u64 {
+        let index = self.recorded_at(group, PROMOTED);
+        index.filter(|index| *index > group).unwrap_or(0)
     }
 
     /// Recorded consumers of a stream by name, with entry index and JSON. An index below `group` is from before a recreation.
-    #[must_use]
-    pub fn durables(&self, group: u64) -> Option<&BTreeMap<String, (u64, String)>> {
-        self.durables.get(&group)
+    pub fn durables(&self, group: u64) -> impl Iterator<Item = (&String, &(u64, String))> {
+        let recorded = self.durables.get(&group).into_iter().flatten();
+        recorded.filter(|(name, _)| *name != PROMOTED)
     }
 
     pub(super) fn record_durables(

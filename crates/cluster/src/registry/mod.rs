@@ -18,6 +18,7 @@ use natterjack_store::GroupId;
 use natterjack_subject::names::name_hash;
 
 pub use deletions::{Deletion, VoterSets};
+pub(crate) use durables::before_promotion;
 pub use entry::{Applied, Entry};
 
 /// Format version, well above those of the local catalog.

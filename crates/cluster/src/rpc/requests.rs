@@ -12,6 +12,7 @@ use super::{ENTRY_TIMEOUT, Envelope};
 use crate::assignment::{import, repair};
 use crate::reconcile::recovery::{self, LocalCopy};
 use crate::reconcile::{cleanup, snapshot_source};
+use crate::registry::Entry;
 use crate::runtime::timeout;
 use crate::{LocalReplica as _, Node, Notice, dispatch, membership, requests};
 
@@ -60,6 +61,8 @@ requests! {
     pub Abandon = "Abandon" { group: u64, servers: BTreeSet<ServerId> } -> ();
     /// Asks the meta leader to recreate a stream of which no server has a replica.
     pub Recreate = "Recreate" { group: u64, placed: u64 } -> Option<bool>;
+    /// Asks the meta leader to record durable consumers. The reply is the entry's index.
+    pub RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
     /// Asks the meta leader to register a standalone stream of the requester, with its configuration as JSON. Returns
     /// the reason for a rejection.
     pub Import = "Bring" { account: String, created: i64, config: String } -> Option<String>;
@@ -97,6 +100,7 @@ pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io:
         AcceptEpoch(r) => recovery::accept_epoch(node, &r),
         Abandon(r) => recovery::abandon(node, r),
         Recreate(r) => repair::recreate(node, r).await,
+        RecordDurables(r) => meta.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
         Import(r) => import::register(node, from, r).await,
         ImportLastSeq(r) => node.import_last_seq(&r.account, &r.name),
     });
@@ -160,6 +164,7 @@ mod tests {
         round_trip::<AcceptEpoch>(r#"{"AcceptEpoch":{"group":1,"epoch":2,"last":[3,4]}}"#);
         round_trip::<Abandon>(r#"{"Abandon":{"group":1,"servers":[2,3]}}"#);
         round_trip::<Recreate>(r#"{"Recreate":{"group":1,"placed":2}}"#);
+        round_trip::<RecordDurables>(r#"{"Durables":{"group":1,"changes":[["c","{}"],["d",null]]}}"#);
         round_trip::<ImportLastSeq>(r#"{"OwnLastSeq":{"account":"A","name":"S"}}"#);
     }
 

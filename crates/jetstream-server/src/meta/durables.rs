@@ -8,14 +8,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use natterjack_cluster::registry::Registry;
-use natterjack_cluster::rpc::{EFFECT_TIMEOUT, ask_meta_leader};
+use natterjack_cluster::rpc::{EFFECT_TIMEOUT, RecordDurables, ask_meta_leader};
 use natterjack_jetstream::Outcome;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json;
 use natterjack_stream_task::ChangedConsumers;
 use tokio::time::timeout;
 
-use super::requests::RecordDurables;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
 use crate::stream::requests::Query;
@@ -37,9 +36,7 @@ pub(crate) async fn run(node: Weak<ClusterNode>) {
 
 /// Whether a stream was recreated, and its leader has not recreated the recorded consumers yet.
 pub(crate) fn are_missing(registry: &Registry, group: u64) -> bool {
-    registry
-        .durables(group)
-        .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
+    registry.durables(group).any(|(_, (index, _))| *index < group)
 }
 
 /// Creates a consumer unless it exists. Returns whether it exists afterwards.
@@ -112,7 +109,7 @@ impl DurableRecorder {
             are_lost,
         } = changed;
         let recorded: BTreeMap<String, (u64, String)> = node.meta.read(|registry| {
-            let all = registry.durables(group).into_iter().flatten();
+            let all = registry.durables(group);
             all.filter(|(name, _)| all_changed || are_lost || names.contains(*name))
                 .map(|(name, record)| (name.clone(), record.clone()))
                 .collect()

@@ -50,8 +50,6 @@ requests! {
     pub(crate) Tombstones = "Doomed" { group: u64 } -> Option<BTreeMap<String, u64>>;
     /// Asks the meta leader to drop a stream's tombstones up to log index `upto`.
     pub(crate) DropTombstones = "DropTombstones" { group: u64, upto: u64 } -> Option<bool>;
-    /// Asks the meta leader to record durable consumers. The reply is the entry's index.
-    pub(crate) RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
     /// Returns the consumer names that have changed since the cursor, for the streams that the receiver leads.
     pub(crate) ChangedNames = "ConsumerNames" { since: Cursor } -> NameUpdates;
     pub(crate) ReplicaContent = "Content" { group: u64 } -> Option<ReplicaDigest>;
@@ -125,7 +123,6 @@ mod tests {
         round_trip::<DropTombstones>(r#"{"DropTombstones":{"group":1,"upto":2}}"#);
         round_trip::<ChangedNames>(r#"{"ConsumerNames":{"since":{"run":1,"number":2}}}"#);
         round_trip::<AccountsUsage>(r#"{"UsesOfAll":{"accounts":["A"]}}"#);
-        round_trip::<RecordDurables>(r#"{"Durables":{"group":1,"changes":[["c","{}"],["d",null]]}}"#);
         round_trip::<ReplicaContent>(r#"{"Content":{"group":1}}"#);
         round_trip::<StreamSizes>(r#""Sizes""#);
         round_trip::<FetchAccount>(r#"{"Fetch":{"account":"A"}}"#);

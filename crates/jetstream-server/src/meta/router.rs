@@ -23,9 +23,8 @@ use super::super::JetStream;
 use super::cluster_info;
 use super::requests::{
     AccountUsage, Accounts, AccountsUsage, AddTombstone, ChangedNames, CheckConfig, ConsumerInfos,
-    ConsumerRequest, DropTombstones, FetchAccount, Handover, RecordDurables, ReplicaContent, SendInfo,
-    StreamChange, StreamInfos, StreamSizes, TierAct, TierBytes, TierIsLocal, TierProgress, Tombstones,
-    YieldConsumer,
+    ConsumerRequest, DropTombstones, FetchAccount, Handover, ReplicaContent, SendInfo, StreamChange,
+    StreamInfos, StreamSizes, TierAct, TierBytes, TierIsLocal, TierProgress, Tombstones, YieldConsumer,
 };
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
@@ -143,7 +142,6 @@ impl RequestRouter<'_> {
             AddTombstone(r) => self.node.tombstones().commit_entry(&Entry::AddTombstone { group: r.group, consumer: r.consumer }).await,
             Tombstones(r) => self.node.tombstones().list(r.group),
             DropTombstones(r) => self.node.tombstones().commit_entry(&Entry::DropTombstones { group: r.group, upto: r.upto }).await,
-            RecordDurables(r) => self.node.meta.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
             ChangedNames(r) => self.node.consumer_names.led_updates_since(self.node, r.since),
             ReplicaContent(r) => self.replica_digest(r.group).await,
             StreamSizes(_) => self.node.usage().led_stream_sizes(),

@@ -111,11 +111,6 @@ const MUTANTS: &[Mutant] = &[
         100,
         "a replica that installed a snapshot forgets message ids",
     ),
-    detected(
-        "lost-ids-kept",
-        500,
-        "a leader that lost a message still reports it as a duplicate",
-    ),
     detected("ids-unnoted", 50, "followers record no message ids"),
     detected(
         "ack-told-early",

@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 280, description)
+        ..detected(name, 320, description)
     }
 }
 
@@ -114,5 +114,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "choice-unchecked",
         "a stream is assigned to a server that was removed after it was chosen",
+    ),
+    probed(
+        "promotion-forgotten",
+        "a replica that has missed a promotion continues without a gap",
+    ),
+    probed(
+        "lost-ids-kept",
+        "a leader that lost a message still reports it as a duplicate",
     ),
 ];

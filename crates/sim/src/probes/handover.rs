@@ -9,7 +9,7 @@ use std::sync::Arc;
 use natterjack_jsapi::headers::{BATCH_COMMIT, BATCH_ID, BATCH_SEQ};
 use natterjack_stream_task::HandoverStep;
 
-use super::cluster::{self, STREAM};
+use super::cluster::{self, STREAM, SUBJECT};
 use crate::checks::Checks;
 use crate::clients::pub_ack_seq;
 use crate::faults::hand_leadership;
@@ -20,7 +20,6 @@ use crate::world::World;
 
 const HANDOVERS: usize = 3;
 const BATCH_LEN: usize = 3;
-const SUBJECT: &str = "s1.a";
 const INBOX: &str = "publisher";
 
 /// Sends messages with and without a reply subject, and atomic batches between them. Their payloads are numbers.

@@ -7,6 +7,7 @@ mod expiry;
 mod full_disk;
 mod handover;
 mod lost_end;
+mod lost_id;
 mod mirror;
 mod reads;
 mod recorder;
@@ -19,7 +20,7 @@ mod watcher;
 use std::error::Error;
 use std::sync::Arc;
 
-use self::servers::{late_replica, removal, rollback};
+use self::servers::{late_replica, missed_promotion, removal, rollback};
 use crate::checks::Checks;
 
 /// The error is a violation, or a failure that a probe does not expect.
@@ -41,10 +42,12 @@ enum Probe {
     Rollback,
     LateReplica,
     Removal,
+    MissedPromotion,
+    LostId,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 14] = [
+const TURNS: [Probe; 16] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -59,6 +62,8 @@ const TURNS: [Probe; 14] = [
     Probe::Rollback,
     Probe::LateReplica,
     Probe::Removal,
+    Probe::MissedPromotion,
+    Probe::LostId,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -71,6 +76,8 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Rollback => return rollback::run(checks).await,
         Probe::LateReplica => return late_replica::run(checks).await,
         Probe::Removal => return removal::run(checks).await,
+        Probe::MissedPromotion => return missed_promotion::run(checks).await,
+        Probe::LostId => return lost_id::run(checks).await,
         Probe::DamagedKey => damaged_key::run(),
         Probe::LostEnd => lost_end::run(),
         Probe::Stranger => stranger::run(),

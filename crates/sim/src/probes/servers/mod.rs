@@ -1,5 +1,6 @@
 //! Probes in which a server returns with another disk, or is removed.
 
 pub(super) mod late_replica;
+pub(super) mod missed_promotion;
 pub(super) mod removal;
 pub(super) mod rollback;

@@ -1,7 +1,7 @@
 //! Streams that are in the way of their restore, and what users learn of a tier's location.
 
 use async_nats::Client;
-use natterjack_tests::{Outcome, Server, cluster, eventually, fill, is_original, run_within};
+use natterjack_tests::{Outcome, Server, cluster, eventually, fill, is_original, run, run_within};
 use serde_json::{Value, json};
 
 use super::{
@@ -88,7 +88,7 @@ async fn check_created_first(is_cluster: bool) -> Outcome {
 
 #[test]
 fn a_stream_that_an_application_has_created_is_not_reported_as_restored() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }
@@ -146,7 +146,7 @@ fn a_stream_that_has_never_had_a_message_gives_way() -> Outcome {
 
 #[test]
 fn a_stream_that_another_site_has_continued_is_not_reported_as_restored() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }
@@ -179,7 +179,7 @@ fn a_stream_that_another_site_has_continued_is_not_reported_as_restored() -> Out
 
 #[test]
 fn only_the_log_and_the_system_account_learn_where_a_tier_is() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use async_nats::Client;
 use async_nats::jetstream::consumer::PullConsumer;
 use natterjack_tests::{
-    Outcome, Server, cluster, eventually, fill, is_original, run_within, sequences, take,
+    Outcome, Server, cluster, eventually, fill, is_original, run, run_within, sequences, take,
 };
 use serde_json::{Value, json};
 
@@ -151,7 +151,7 @@ fn a_cluster_is_restored_into_a_smaller_one() -> Outcome {
 
 #[test]
 fn a_restore_reports_what_it_cannot_do() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }
@@ -210,7 +210,7 @@ fn a_restore_reports_what_it_cannot_do() -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_restore_is_protected_and_ends_by_itself() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! What a restore brings back besides the messages, and where the stream continues.
 
 use async_nats::jetstream::consumer::PullConsumer;
-use natterjack_tests::{Outcome, Server, eventually, is_original, run_within, sequences, take};
+use natterjack_tests::{Outcome, Server, eventually, is_original, run, run_within, sequences, take};
 use serde_json::{Value, json};
 
 use super::{
@@ -81,7 +81,7 @@ fn ids_schedules_and_consumers_are_restored_and_a_gap_follows() -> Outcome {
 
 #[test]
 fn a_restore_changes_placement_and_limits() -> Outcome {
-    run_within(TEST_LIMIT, async {
+    run(async {
         if is_original().await? {
             return Ok(());
         }

@@ -214,11 +214,7 @@ pub(super) async fn wait(
                 if let Ok(Ok(response)) = timeout(RETRY_DELAY, replies.next()).await.map(outcome) {
                     return from_value(&response);
                 }
-                let mut response = SavedStreams::default();
-                response
-                    .streams
-                    .push(restored(session, streams).await.ok_or(error)?);
-                return Ok(response);
+                return Ok(vec![restored(session, streams).await.ok_or(error)?].into());
             }
             Ok(Err(error)) if error.is::<NoJetStream>() || is_api_error(&error, NO_META_LEADER) => {
                 retries += 1;

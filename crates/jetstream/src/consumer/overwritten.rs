@@ -174,26 +174,19 @@ impl Watchers {
 
     /// Copies message `seq`, unless it is damaged or there is no room. Starts to fetch one that is offloaded.
     fn copy(&self, store: &dyn MsgStore, seq: Seq) -> Option<Arc<Kept>> {
-        let stored = store.meta(seq).ok()?;
-        if self.bytes.load(Ordering::Relaxed).saturating_add(size(&stored)) > BYTES_MAX {
-            return None;
-        }
+        let has_room =
+            |meta: &Meta| self.bytes.load(Ordering::Relaxed).saturating_add(size(meta)) <= BYTES_MAX;
         let (meta, body) = match store.try_load(seq) {
             Ok(loaded) => {
-                let message = detach(&loaded.ok()?)?;
+                let original = loaded.ok().filter(|message| has_room(&message.clone().into()))?;
+                let message = detach(&original)?;
                 (Meta::from(message.clone()), Some(message).into())
             }
-            Err(_) => (stored, OnceLock::new()),
+            Err(_) => (store.meta(seq).ok().filter(has_room)?, OnceLock::new()),
         };
         self.bytes.fetch_add(size(&meta), Ordering::Relaxed);
         let total = Arc::clone(&self.bytes);
         Some(Arc::new(Kept { meta, body, total }))
-    }
-
-    /// Takes the offloaded values that have arrived, before the tier drops them.
-    fn take_fetched(&mut self, store: &dyn MsgStore) {
-        self.fetching
-            .retain(|kept| kept.upgrade().is_some_and(|kept| kept.load(store).is_err()));
     }
 }
 
@@ -230,7 +223,8 @@ impl Consumers {
 
     /// Keeps the overwritten initial values that have arrived from the tier, so that watchers can still deliver them.
     pub(crate) fn complete_initial_values(&mut self, store: &dyn MsgStore) {
-        self.watchers.take_fetched(store);
+        let is_fetching = |kept: &Weak<Kept>| kept.upgrade().is_some_and(|kept| kept.load(store).is_err());
+        self.watchers.fetching.retain(is_fetching);
     }
 
     /// Records that new messages have evicted message `seq`. Must precede [`Self::on_removed`], after which a watcher skips a

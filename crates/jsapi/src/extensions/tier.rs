@@ -400,6 +400,15 @@ go_struct! {
     }
 }
 
+impl From<Vec<SavedStream>> for SavedStreams {
+    fn from(streams: Vec<SavedStream>) -> Self {
+        Self {
+            streams,
+            ..Self::default()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

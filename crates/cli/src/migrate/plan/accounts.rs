@@ -33,11 +33,12 @@ async fn account_of(side: &Side) -> Option<String> {
 
 /// Describes each pair of `--from` and `--to` whose account names are crossed, as in A to B together with B to A.
 pub(super) async fn swapped(accounts: &[Account]) -> Vec<String> {
+    if accounts.len() < 2 {
+        return Vec::new();
+    }
     let mut pairs = Vec::new();
     for Sides { old, new, .. } in accounts.iter().map(|account| &account.sides) {
-        if accounts.len() > 1 {
-            pairs.extend(account_of(old).await.zip(account_of(new).await));
-        }
+        pairs.extend(account_of(old).await.zip(account_of(new).await));
     }
     let is_swapped = |(old, new): &&(String, String)| {
         old != new && pairs.iter().any(|pair| pair.1 == *old) && pairs.iter().any(|pair| pair.0 == *new)

@@ -95,20 +95,15 @@ pub(in crate::api) fn tier_call(
     let (jetstream, account) = (Arc::clone(jetstream), account.map(str::to_owned));
     let work = async move {
         let (_permit, account) = (permit, account.as_deref());
-        let listed = |streams| {
-            let mut saved = SavedStreams::default();
-            saved.streams = streams;
-            saved
-        };
-        let saved = match params {
+        let saved: SavedStreams = match params {
             Params::List(params) if params.tier.is_empty() => {
-                listed(list_all(&jetstream, account, &params.stream).await?)
+                list_all(&jetstream, account, &params.stream).await?.into()
             }
-            Params::List(params) => {
-                listed(listing::list(&jetstream, account, &params.tier, &params.stream).await?)
-            }
+            Params::List(params) => listing::list(&jetstream, account, &params.tier, &params.stream)
+                .await?
+                .into(),
             Params::Save(params) => save::run(&jetstream, account, &params).await?,
-            Params::Restore(params) => listed(restore::run(&jetstream, account, &params).await?),
+            Params::Restore(params) => restore::run(&jetstream, account, &params).await?.into(),
         };
         let mut out = Vec::new();
         response::record(&mut out, kind, &saved);

@@ -85,8 +85,6 @@ struct Survey {
     outdated: BTreeSet<ServerId>,
     /// A replica of a lower epoch has missed a promotion.
     promoted_epoch: u64,
-    /// Whether the meta state is being rescued, and so may lack the record of a promotion.
-    is_rescuing: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,16 +157,13 @@ impl Survey {
     /// a majority of its voters is gone or may have had a longer one.
     fn may_lack_entries(&self, best: ServerId) -> bool {
         let is_unsure = |id: &&ServerId| self.copies.get(id).is_none_or(|copy| copy.may_have_lost_end);
-        // Half of the voters commit nothing alone, unless they were promoted.
-        let may_have_committed = |voters: &BTreeSet<ServerId>| {
-            let twice_unsure = 2 * voters.iter().filter(is_unsure).count();
-            twice_unsure > voters.len() || (twice_unsure == voters.len() && self.is_rescuing)
-        };
+        let is_majority =
+            |voters: &BTreeSet<ServerId>| 2 * voters.iter().filter(is_unsure).count() > voters.len();
         self.copies.get(&best).is_none_or(|copy| {
             copy.has_lost_sequences
                 || (copy.epoch < self.promoted_epoch && !seeded::has("promotion-forgotten"))
                 || copy.voters.is_empty()
-                || copy.voters.iter().any(may_have_committed)
+                || copy.voters.iter().any(is_majority)
         })
     }
 
@@ -292,7 +287,6 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
             .map(|peer| peer.id)
             .collect(),
         promoted_epoch: meta.read(|registry| registry.promoted_epoch(group)),
-        is_rescuing: node.is_rescuing(),
         ..Survey::default()
     };
     for id in servers {
@@ -349,7 +343,9 @@ async fn promote<N: Node>(
     let epochs = survey.copies.values().map(|copy| copy.epoch + 1);
     let epoch = epochs.fold(index, u64::max);
     node.notify(Notice::Promoting(assigned, last));
-    let promoted = if survey.may_lack_entries(node.me()) {
+    // A rescued meta state may lack the record of a promotion. That must not affect the decision, on which all servers
+    // have to agree, since only some may be rescuing.
+    let promoted = if survey.may_lack_entries(node.me()) || node.is_rescuing() {
         member
             .promote_after_loss(last, epoch, StreamGroup::loss_entry())
             .await
@@ -523,19 +519,18 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_replicas_continues_after_a_gap_if_it_may_have_missed_a_promotion() {
-        let outcome = |promoted_epoch, epoch, is_rescuing| {
+    fn one_of_two_replicas_continues_after_a_gap_if_it_has_missed_a_promotion() {
+        let outcome = |promoted_epoch, epoch| {
             let mut pair = survey(&[(1, 0), (2, 9)], &[]);
-            (pair.promoted_epoch, pair.is_rescuing) = (promoted_epoch, is_rescuing);
+            pair.promoted_epoch = promoted_epoch;
             pair.copies.get_mut(&1).unwrap().may_have_lost_end = true;
             let survivor = pair.copies.get_mut(&2).unwrap();
             (survivor.voters, survivor.epoch) = (vec![[1, 2].into()], epoch);
             (pair.decide(), pair.may_lack_entries(2))
         };
-        assert_eq!(outcome(0, 0, false), (Decision::Elect(END), false));
-        assert_eq!(outcome(7, 7, false), (Decision::Elect(END), false));
-        assert_eq!(outcome(7, 0, false), (Decision::Promote(2, END), true));
-        assert_eq!(outcome(0, 0, true), (Decision::Promote(2, END), true));
+        assert_eq!(outcome(0, 0), (Decision::Elect(END), false));
+        assert_eq!(outcome(7, 7), (Decision::Elect(END), false));
+        assert_eq!(outcome(7, 0), (Decision::Promote(2, END), true));
     }
 
     #[test]

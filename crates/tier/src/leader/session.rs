@@ -115,12 +115,13 @@ impl Session {
         host.check_bucket(&manifest.tier).await?;
         host.record_writer(manifest).await?;
         let (head, condition) = self.read_head(tier, manifest).await?;
-        if head
-            .as_ref()
-            .is_some_and(|head| has_forgotten_writer(head, manifest))
-        {
-            // An old copy of the bucket is no reason to fence the stream.
+        if let Some(head) = head.as_ref().filter(|head| has_forgotten_writer(head, manifest)) {
+            // An old copy of the bucket is no reason to fence the stream, even if it has all the pieces. The head of a
+            // cluster that has taken over is never behind.
             self.check_folder(host, tier, manifest, true).await?;
+            if is_behind(head, manifest) && !self.may_start_over {
+                return Err(Error::WrongFolder);
+            }
         }
         if let Some((head, Condition::Matches(version))) = head.as_ref().map(|head| (head, &condition)) {
             if head.is_deleted || !is_known(&manifest.writers, head.writer) && !seeded::has("tier-unfenced") {

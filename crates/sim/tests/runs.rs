@@ -84,3 +84,17 @@ fn a_destroyed_blank_entry_loses_no_message() {
 fn damage_that_only_the_daily_check_finds_is_repaired() {
     assert_eq!(run(4548, false).violation, None);
 }
+
+/// A wrong URL leads to an old copy of the bucket that has every piece, and a head of a writer that the log has forgotten.
+#[test]
+#[ignore = "slow"]
+fn an_old_copy_with_all_pieces_fences_no_stream() {
+    assert_eq!(run(3314, false).violation, None);
+}
+
+/// A stream's new server is removed while its old one, the only other that fits, is being removed too.
+#[test]
+#[ignore = "slow"]
+fn a_removal_gives_up_if_a_stream_has_nowhere_to_go() {
+    assert_eq!(run(4086, false).violation, None);
+}

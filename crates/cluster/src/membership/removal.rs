@@ -16,8 +16,8 @@ use crate::rpc::{self, ask, ask_leader};
 use crate::runtime::{AsyncRuntime, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a stream may be without a leader, and so unable to move.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a stream may be unable to move, because it has no leader or is assigned to a removed server.
+const STALLED_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// On the meta leader, removes `server` from the cluster. If it is online, that waits until its streams have moved.
 ///
@@ -186,7 +186,7 @@ async fn await_moves<N: Node>(turn: &Turn<'_, N>, server: ServerId) -> Result<()
 /// Waits until `server` has no replica of `group`. It deletes that once the stream has continued without it.
 async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -> Result<(), ApiError> {
     let (node, meta) = (turn.node, turn.node.meta());
-    let mut led_at = meta.uptime();
+    let (mut led_at, mut placed_at) = (meta.uptime(), meta.uptime());
     while let Some(assigned) = meta.assigned(group) {
         turn.check()?;
         let why = if assigned.members.contains(&server) {
@@ -198,14 +198,20 @@ async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -
             break;
         } else if !node.is_online(server) {
             "the server has stopped".into()
-        } else if meta.uptime() > led_at + LEADERLESS_TIMEOUT {
+        } else if meta.uptime() > led_at + STALLED_TIMEOUT {
             "it has no leader".into()
+        } else if meta.uptime() > placed_at + STALLED_TIMEOUT {
+            // The repair may need this very server, which it cannot choose while the removal runs.
+            "its new server was removed, and there is no other".into()
         } else {
             if ask_leader(node, &assigned, &rpc::Voters { group })
                 .await
                 .is_some()
             {
                 led_at = meta.uptime();
+            }
+            if assigned.members.is_subset(&meta.status().members.all()) {
+                placed_at = meta.uptime();
             }
             sleep::<N::Rt>(POLL_INTERVAL).await;
             continue;

@@ -79,8 +79,10 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         })
     }
 
+    /// A member that has started from a snapshot may have no vote. openraft then takes the term of its last entry.
     fn term(&self) -> u64 {
-        self.recovery.reporter.vote().map_or(0, |vote| vote.term)
+        let voted = self.recovery.reporter.vote().map(|vote| vote.term);
+        voted.or_else(|| Some(self.last()?.term)).unwrap_or(0)
     }
 
     fn last(&self) -> Option<Position> {

@@ -371,3 +371,29 @@ fn a_member_has_its_log_and_members_in_its_status_from_the_start() {
         assert!(status.last.is_some());
     });
 }
+
+#[test]
+fn the_longest_log_is_elected_although_its_member_has_no_vote() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Recorder>::bootstrap(&[1, 2]).await;
+        world.publish_until_committed(b"one").await;
+        let leader = world.leader().await;
+        let follower = 3 - leader;
+        world
+            .member(leader)
+            .unwrap()
+            .transfer_leadership(follower)
+            .await
+            .unwrap();
+        world.publish_until_committed(b"two").await;
+        let (leader, follower) = (follower, leader);
+        world.isolate(follower);
+        let _never_committed = world.publish(leader, b"three");
+        sleep(ms(300)).await;
+        world.power_cut(leader).await;
+        world.disk(leader).lose_vote();
+        world.heal();
+        world.start(leader).await;
+        world.publish_until_committed(b"four").await;
+    });
+}

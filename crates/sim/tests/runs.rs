@@ -98,3 +98,17 @@ fn an_old_copy_with_all_pieces_fences_no_stream() {
 fn a_removal_gives_up_if_a_stream_has_nowhere_to_go() {
     assert_eq!(run(4086, false).violation, None);
 }
+
+/// A follower has applied entries that it could not sync, and the leader has purged them.
+#[test]
+#[ignore = "slow"]
+fn a_failed_disk_does_not_confirm_a_checkpoint() {
+    assert_eq!(run(8576, false).violation, None);
+}
+
+/// A member of a consumer's group restarts from a summary, and so has the longest log but no vote.
+#[test]
+#[ignore = "slow"]
+fn a_consumer_group_elects_a_member_that_has_only_a_summary() {
+    assert_eq!(run(8924, false).violation, None);
+}

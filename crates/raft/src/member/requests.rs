@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use super::recovery::log_repair;
 use super::replication::wire::{Append, Call, LogEnd, Reply, Response};
-use super::{ElectionAction, Member, NeedsSnapshot, Position, ServerId, Vote};
+use super::{ElectionAction, Member, NeedsSnapshot, Position, ServerId, Vote, require_writable};
 
 impl<Rt: AsyncRuntime> Member<Rt> {
     /// Handles a request that another member sent through its [`Transport`](super::Transport), and returns the response.
@@ -95,6 +95,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             }
             Call::SnapshotRequired(notice) => {
                 let (vote, at) = notice.read()?;
+                // A member may have applied entries that it could not sync, and the leader would count those as stored.
+                require_writable(self.recovery.storage.as_ref())?;
                 self.on_snapshot_required(vote, at)
             }
         };

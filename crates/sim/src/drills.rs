@@ -330,7 +330,9 @@ impl<'a> Group<'a> {
         let given_up = majority.map(|id| (self.stream, id));
         self.world.checks().copies.lock().abandoned.extend(given_up);
         sleep(LOST_AFTER + ms(1_000)).await;
-        self.world.server(self.laggard).inspect(|server| server.rescue());
+        if let Some(server) = self.world.server(self.laggard) {
+            server.rescue().await;
+        }
         sleep(ELECTION_TIME).await;
         self.world.network().heal();
     }

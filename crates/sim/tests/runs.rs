@@ -112,3 +112,10 @@ fn a_failed_disk_does_not_confirm_a_checkpoint() {
 fn a_consumer_group_elects_a_member_that_has_only_a_summary() {
     assert_eq!(run(8924, false).violation, None);
 }
+
+/// Two servers survive. One has missed that the other joined, and has the shorter meta log.
+#[test]
+#[ignore = "slow"]
+fn a_rescue_keeps_a_survivor_that_has_just_joined() {
+    assert_eq!(run(9410, false).violation, None);
+}

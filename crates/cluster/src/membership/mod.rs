@@ -241,6 +241,26 @@ pub(crate) fn leader(node: &impl Node) -> Option<ServerId> {
         .or(known)
 }
 
+/// The term and index of this server's last meta entry, if it is an intact voter.
+pub(crate) fn electable_log_end(node: &impl Node) -> Option<(u64, u64)> {
+    let status = node.meta().status();
+    let is_electable = status.members.is_voter(node.me()) && !status.is_recovering;
+    let last = node.meta().member().last().filter(|_| is_electable)?;
+    Some((last.term, last.index.0))
+}
+
+/// Whether a server that became a voter after this one's last meta entry has survived with a longer log. This server must then not
+/// begin a rescue: it would be elected without that server's vote, and lose entries that the other has applied.
+pub async fn has_later_survivor<N: Node>(node: &N) -> bool {
+    let Some(own) = electable_log_end(node) else {
+        return false;
+    };
+    let (members, mut others) = (node.meta().status().members, node.online());
+    others.retain(|id| !members.is_voter(*id));
+    let ends = ask_all(node, &others, &rpc::MetaLogEnd).await;
+    ends.into_values().flatten().any(|end| end > own)
+}
+
 /// Installs the leader's snapshot if this server was removed. It receives no more entries, but must learn where its
 /// streams move.
 async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {

@@ -26,6 +26,8 @@ requests! {
     pub CommitBootstrap = "Begin" { servers: BTreeSet<ServerId> } -> bool;
     /// Returns the members of the server's meta group, which is empty before the bootstrap. A removed server fails it.
     pub MetaMembers = "Members" -> BTreeSet<ServerId>;
+    /// Returns the term and index of the server's last meta entry, if it can be elected meta leader.
+    pub MetaLogEnd = "MetaLogEnd" -> Option<(u64, u64)>;
     /// Returns the last index that the meta leader has applied.
     pub MetaIndex = "Current" -> Option<u64>;
     /// Waits until the server has applied this entry of the meta log.
@@ -84,6 +86,7 @@ pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io:
         PrepareBootstrap(r) => membership::prepare_bootstrap(node, from, &r.servers),
         CommitBootstrap(r) => membership::commit_bootstrap(node, from, &r.servers),
         MetaMembers(_) => meta.status().members.all(),
+        MetaLogEnd(_) => membership::electable_log_end(node),
         MetaIndex(_) => meta.is_leader().then(|| meta.applied()),
         AwaitApplied(r) => timeout::<N::Rt, _>(EFFECT_TIMEOUT, meta.wait_applied(r.index)).await.is_some(),
         IsAssigned(r) => is_assigned(node, r).await,
@@ -165,6 +168,7 @@ mod tests {
         round_trip::<Abandon>(r#"{"Abandon":{"group":1,"servers":[2,3]}}"#);
         round_trip::<Recreate>(r#"{"Recreate":{"group":1,"placed":2}}"#);
         round_trip::<RecordDurables>(r#"{"Durables":{"group":1,"changes":[["c","{}"],["d",null]]}}"#);
+        round_trip::<MetaLogEnd>(r#""MetaLogEnd""#);
         round_trip::<ImportLastSeq>(r#"{"OwnLastSeq":{"account":"A","name":"S"}}"#);
     }
 

@@ -236,7 +236,9 @@ pub(crate) async fn clean_up(world: &World) {
         let Some(leader) = world.meta_leader() else {
             if now() >= rescue_at {
                 world.checks().trace(format_args!("operator: rescue"));
-                world.servers().iter().for_each(|server| server.rescue());
+                for server in world.servers() {
+                    server.rescue().await;
+                }
             }
             continue;
         };

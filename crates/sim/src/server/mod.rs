@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use natterjack_cluster::membership::has_later_survivor;
 use natterjack_cluster::membership::quorum::RESCUE_TIMEOUT;
 use natterjack_cluster::meta::{self, META, MetaState};
 use natterjack_cluster::reconcile::{Opening, cleanup, snapshots};
@@ -119,9 +120,12 @@ impl Server {
     }
 
     /// Handles a `META.RESCUE` request.
-    pub(crate) fn rescue(&self) {
+    pub(crate) async fn rescue(&self) {
         let status = self.meta.status();
-        if (status.is_recovering || status.members.is_voter(self.me())) && self.links.needs_rescue() {
+        if (status.is_recovering || status.members.is_voter(self.me()))
+            && self.links.needs_rescue()
+            && !has_later_survivor(self).await
+        {
             self.links.state.lock().rescue_until = now() + RESCUE_TIMEOUT;
         }
     }

@@ -9,7 +9,7 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_cluster::assignment::moves::evacuate;
-use natterjack_cluster::membership::remove_server;
+use natterjack_cluster::membership::{has_later_survivor, remove_server};
 use natterjack_jetstream::Effects as _;
 use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::subjects::API_PREFIX;
@@ -153,7 +153,7 @@ impl SystemApiTask {
             if request.suffix == "META.RESCUE" {
                 // Every server handles a rescue for itself.
                 if let Some(node) = node {
-                    self.rescue(&node, request);
+                    self.rescue(&node, request).await;
                 }
                 return;
             }
@@ -348,7 +348,7 @@ impl SystemApiTask {
 
     /// Handles META.RESCUE, with which an operator declares the offline servers permanently lost. For a limited time,
     /// groups without a quorum continue with the remaining servers.
-    fn rescue(&mut self, node: &ClusterNode, request: &SystemRequest) {
+    async fn rescue(&mut self, node: &ClusterNode, request: &SystemRequest) {
         let status = node.meta.status();
         let members = &status.members;
         let quorum = members
@@ -375,6 +375,9 @@ impl SystemApiTask {
             }
             Ok(_) if !node.peers.has_quorum_loss() && !node.meta.lacks_leader() => {
                 refuse("raft: leader is known")
+            }
+            Ok(_) if has_later_survivor(node).await => {
+                refuse("a server that joined later has a longer log, and is rescued instead")
             }
             Ok(_) => None,
         };

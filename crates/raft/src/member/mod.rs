@@ -143,6 +143,21 @@ fn align(storage: &dyn LogStorage, applied: Option<Position>) -> io::Result<()> 
     Ok(())
 }
 
+/// Starts openraft, and waits for its task: until that has run, the metrics show an empty log and no members.
+async fn start_raft<Rt: AsyncRuntime, T: Transport>(
+    me: ServerId,
+    network: Network<T>,
+    log: RaftLog,
+    machine: Machine,
+) -> io::Result<Raft<MemberTypes<Rt>, Machine>> {
+    let settings = settings::settings().validate().map_err(io::Error::other)?;
+    let raft = Raft::new(me, Arc::new(settings), network, log, machine)
+        .await
+        .map_err(|error| io::Error::other(error.to_string()))?;
+    let _failure_is_in_status = raft.with_raft_state(|_| ()).await;
+    Ok(raft)
+}
+
 impl<Rt: AsyncRuntime> Member<Rt> {
     /// Starts a member as a follower. It campaigns only when [`Self::act`] tells it to.
     ///
@@ -172,7 +187,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             tail: Arc::clone(&tail),
             reporter: Arc::clone(&reporter),
         };
-        let settings = settings::settings().validate().map_err(io::Error::other)?;
         let (min_matched, lazy_replication, recovering_peers) = Default::default();
         let (call, owner) = (recovery::caller(transport.clone()), transport.clone());
         let is_managed = move || owner.is_recovery_managed();
@@ -186,11 +200,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             recovering_peers: Arc::clone(&recovering_peers),
             reporter: Arc::clone(&reporter),
         };
-        let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
-            .await
-            .map_err(|error| io::Error::other(error.to_string()))?;
-        // Until openraft's task has run, its metrics show an empty log and no members. It reports a failure there too.
-        let _failure_is_in_status = raft.with_raft_state(|_| ()).await;
+        let raft = start_raft(me, network, log, machine.clone()).await?;
         let recovery = Recovery::new(
             me,
             start.servers,

@@ -8,7 +8,7 @@ use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::stream::Config;
 use futures_util::future::try_join_all;
-use natterjack_tests::patient::{acknowledge, api, delete, fill, retry, store, take, until_accepted};
+use natterjack_tests::patient::{acknowledge, api, fill, retry, store, take, until_accepted};
 use natterjack_tests::{
     Outcome, Server, cluster, durable, eventually, led, newcomer, newcomer_config, run_within, within,
 };
@@ -146,14 +146,11 @@ fn a_new_replica_takes_an_old_stream_over() -> Outcome {
     })
 }
 
-/// Makes or deletes stream `n`.
-async fn turn(client: &Client, verb: &str, n: usize) -> Outcome {
-    let name = format!("T{n}");
-    if verb == "DELETE" {
-        return delete(client, &name).await;
-    }
-    let config = json!({"name": name, "storage": "memory"}).to_string();
-    let answer = api(client, &format!("STREAM.CREATE.{name}"), &config).await?;
+/// Creates stream `n` in round 0, and changes it in later ones. A change costs far less than opening or closing a replica.
+async fn turn(client: &Client, round: usize, n: usize) -> Outcome {
+    let (name, verb) = (format!("T{n}"), if round == 0 { "CREATE" } else { "UPDATE" });
+    let config = json!({"name": name, "storage": "memory", "description": round.to_string()}).to_string();
+    let answer = api(client, &format!("STREAM.{verb}.{name}"), &config).await?;
     assert_eq!(answer.get("error"), None);
     Ok(())
 }
@@ -166,10 +163,8 @@ fn a_new_server_takes_the_list_of_streams_over() -> Outcome {
         let client = servers[0].client().await?;
         configure(&servers[0], "CREATE", json!({"name": "KEPT"})).await?;
         // After so many changes the list is written down, and its log goes.
-        for _ in 0..11 {
-            for verb in ["CREATE", "DELETE"] {
-                try_join_all((0..50).map(|n| turn(&client, verb, n))).await?;
-            }
+        for round in 0..110 {
+            try_join_all((0..10).map(|n| turn(&client, round, n))).await?;
         }
         for server in &servers {
             eventually("a log without its beginning", SOON, || async {

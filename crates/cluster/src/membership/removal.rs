@@ -201,7 +201,7 @@ async fn await_move<N: Node>(turn: &Turn<'_, N>, server: ServerId, group: u64) -
         } else if meta.uptime() > led_at + STALLED_TIMEOUT {
             "it has no leader".into()
         } else if meta.uptime() > placed_at + STALLED_TIMEOUT {
-            // The repair may need this very server, which it cannot choose while the removal runs.
+            // `server` may be the stream's only possible home, but no stream is assigned to it until this removal ends.
             "its new server was removed, and there is no other".into()
         } else {
             if ask_leader(node, &assigned, &rpc::Voters { group })

@@ -83,7 +83,7 @@ struct Survey {
     unresponsive: BTreeSet<ServerId>,
     /// Servers of an earlier version, which do not promote a replica that can be elected.
     outdated: BTreeSet<ServerId>,
-    /// A replica of a lower epoch has missed a promotion.
+    /// The epoch of the latest promotion that the meta state records, or 0. A replica below it has missed that promotion.
     promoted_epoch: u64,
 }
 
@@ -343,8 +343,8 @@ async fn promote<N: Node>(
     let epochs = survey.copies.values().map(|copy| copy.epoch + 1);
     let epoch = epochs.fold(index, u64::max);
     node.notify(Notice::Promoting(assigned, last));
-    // A rescued meta state may lack the record of a promotion. That must not affect the decision, on which all servers
-    // have to agree, since only some may be rescuing.
+    // A rescue can lose the record of an earlier promotion, so assume that entries are lost. This is not part of
+    // `Survey::decide`: all servers must reach the same decision there, and only some of them may be rescuing.
     let promoted = if survey.may_lack_entries(node.me()) || node.is_rescuing() {
         member
             .promote_after_loss(last, epoch, StreamGroup::loss_entry())

@@ -17,7 +17,8 @@ const NO_GROUP: u64 = 0;
 const RECREATED: &str = "*";
 /// Another such name. Its record precedes each promotion and stays, so that a replica which has missed one finds out.
 const PROMOTED: &str = "*promoted";
-/// The text of both records. It must not decode as a configuration, as an empty one does, or the leader would make a consumer of it.
+/// The placeholder configuration of both records. It must not parse as a consumer's, or the leader would create that
+/// consumer. An empty string would parse.
 const NO_CONFIG: &str = "recreated";
 
 /// Configurations by name, each with the index of the entry that recorded it.

@@ -116,8 +116,8 @@ impl Session {
         host.record_writer(manifest).await?;
         let (head, condition) = self.read_head(tier, manifest).await?;
         if let Some(head) = head.as_ref().filter(|head| has_forgotten_writer(head, manifest)) {
-            // An old copy of the bucket is no reason to fence the stream, even if it has all the pieces. The head of a
-            // cluster that has taken over is never behind.
+            // An old copy of the bucket is no reason to fence the stream, even if it has all the pieces. A cluster that
+            // had really taken over would have started from the latest head, so its revision could not be lower.
             self.check_folder(host, tier, manifest, true).await?;
             if is_behind(head, manifest) && !self.may_start_over {
                 return Err(Error::WrongFolder);

@@ -115,16 +115,19 @@ impl Session {
         host.check_bucket(&manifest.tier).await?;
         host.record_writer(manifest).await?;
         let (head, condition) = self.read_head(tier, manifest).await?;
-        if let Some(head) = head.as_ref().filter(|head| has_forgotten_writer(head, manifest)) {
-            // An old copy of the bucket is no reason to fence the stream, even if it has all the pieces. A cluster that
-            // had really taken over would have started from the latest head, so its revision could not be lower.
+        let forgotten = head.as_ref().filter(|head| has_forgotten_writer(head, manifest));
+        // An old copy of the bucket is no reason to fence the stream, even if it has all the pieces. A cluster that had
+        // really taken over would have started from the latest head, so its revision could not be lower.
+        let is_old_copy = forgotten.is_some_and(|head| is_behind(head, manifest));
+        if forgotten.is_some() {
             self.check_folder(host, tier, manifest, true).await?;
-            if is_behind(head, manifest) && !self.may_start_over {
-                return Err(Error::WrongFolder);
-            }
+        }
+        if is_old_copy && !self.may_start_over {
+            return Err(Error::WrongFolder);
         }
         if let Some((head, Condition::Matches(version))) = head.as_ref().map(|head| (head, &condition)) {
-            if head.is_deleted || !is_known(&manifest.writers, head.writer) && !seeded::has("tier-unfenced") {
+            let is_foreign = !is_old_copy && !is_known(&manifest.writers, head.writer);
+            if head.is_deleted || is_foreign && !seeded::has("tier-unfenced") {
                 // If the head names a successor from this same log, that writer has made this entry void, so the stream is
                 // not fenced.
                 self.commit(host, Change::Fenced(why_fenced(head, manifest).to_owned()))

@@ -92,6 +92,43 @@ async fn a_wrong_url_is_not_written_to_until_the_operator_starts_over() -> Outco
     stream.expect(1..=30).await
 }
 
+#[tokio::test]
+async fn a_head_of_an_earlier_run_is_replaced_once_the_operator_starts_over() -> Outcome {
+    let bucket = Bucket::new()?;
+    let mut server = Server::with_config(&bucket.config("")).await?;
+    let stream = Stream::of(&server).await?;
+    stream
+        .configure("CREATE", json!({ "natterjack.tier": "cold" }))
+        .await?;
+    stream.publish(1..=20).await?;
+    stream.until("saving", |status| status["saved_seq"] == 20).await?;
+    let head = bucket.pieces()?[0].with_file_name("head");
+    let earlier = std::fs::read(&head)?;
+    // Each run is a new writer, and the stream remembers 16.
+    for seq in 21..=37 {
+        server.terminate().await?;
+        server.restart().await?;
+        let stream = Stream::of(&server).await?;
+        stream.publish(seq..=seq).await?;
+        stream
+            .until("saving", |status| status["saved_seq"] == seq)
+            .await?;
+    }
+    server.terminate().await?;
+    std::fs::write(&head, earlier)?;
+    server.restart().await?;
+
+    let stream = Stream::of(&server).await?;
+    stream.publish(38..=38).await?;
+    let refused = stream
+        .until("the refusal", |status| status["state"] != "ok")
+        .await?;
+    assert_eq!(refused["state"], "failing", "{refused}");
+    stream.api("STREAM.TIER.S", json!({ "drop_lost": true })).await?;
+    stream.until("saving", |status| status["saved_seq"] == 38).await?;
+    stream.expect(1..=38).await
+}
+
 /// Corrupts bytes near the start of a segment. The range is clamped, since a segment that has only stubs can be very short.
 fn damage(segment: &std::path::Path) -> Outcome {
     let mut content = std::fs::read(segment)?;

@@ -53,6 +53,7 @@ pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), S
             .await
             .inspect_err(|_| node.notify(Notice::RepairFailed(group)))?,
         Job::Recover => recovery::recover(node, group, &replica).await?,
+        Job::SettleMissedPromotion(assigned) => settle_missed_promotion(node, &assigned, &replica).await?,
         Job::Run(Task::Configure(assigned)) if !confirm(node, &assigned).await => {}
         Job::Run(Task::Compare) => node.run_task(group, replica, Task::Compare).await?,
         Job::Run(task) => commit_task(node, group, replica, task).await?,
@@ -174,6 +175,22 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
         recovery::recover(node, assigned.group, &replica).await?;
     }
     outcome
+}
+
+async fn settle_missed_promotion<N: Node>(
+    node: &N,
+    assigned: &Assigned,
+    replica: &N::Replica,
+) -> Result<(), String> {
+    let epoch = replica.member().map_or(u64::MAX, |member| member.epoch());
+    if is_usurped(node, assigned, epoch).await {
+        set_aside(node, assigned.group, replica).await;
+        return Ok(());
+    }
+    recovery::recover(node, assigned.group, replica).await?;
+    // The promoted replica's server may be offline for long.
+    sleep::<N::Rt>(POLL_INTERVAL).await;
+    Ok(())
 }
 
 /// Whether an assigned server leads the group in a later epoch than this leader. If this server is no longer assigned, that leader

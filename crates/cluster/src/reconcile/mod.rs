@@ -124,6 +124,8 @@ impl Scheduler {
             Condition::Superseded
         } else if is_leaderless && *self.recover_at.entry(group).or_insert(now + RECOVERY_DELAY) <= now {
             Condition::Leaderless
+        } else if leads && recovery::has_missed_promotion(node, group, replica) {
+            Condition::Outdated
         } else if replica.needs_snapshot().is_some() {
             Condition::NeedsSnapshot
         } else if member.is_none_or(|member| member.has_failed() || member.must_restart()) {

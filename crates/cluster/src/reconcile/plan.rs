@@ -17,6 +17,8 @@ pub(super) enum Condition {
     Superseded,
     /// The stream has had no leader for a while, and an election may not be enough.
     Leaderless,
+    /// This replica leads, although the meta state records a promotion that it has missed.
+    Outdated,
     NeedsSnapshot,
     /// The member has failed, did not start, or must restart with its repaired log.
     Stopped,
@@ -43,6 +45,8 @@ pub(super) enum Job {
     Restart,
     Repair,
     Recover,
+    /// Give way to the promoted replica, or else continue in its place after a gap.
+    SettleMissedPromotion(Arc<Assigned>),
     Run(Task),
 }
 
@@ -100,6 +104,7 @@ fn job(me: ServerId, registry: &Registry, group: u64, condition: &Condition) -> 
     Some(match condition {
         Condition::Superseded => Job::SetAside,
         Condition::Leaderless => Job::Recover,
+        Condition::Outdated => Job::SettleMissedPromotion(assigned),
         Condition::Leading {
             config,
             refused_version,

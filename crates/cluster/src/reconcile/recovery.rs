@@ -100,6 +100,9 @@ impl Survey {
     fn decide(&self) -> Decision {
         let rank = |id: ServerId, copy: &ReplicaReport| {
             (
+                copy.last.map(|(term, _)| term),
+                // A leader goes on appending during the survey, so a follower's later report may seem longer.
+                copy.leads && self.is_behind_promotion(copy),
                 copy.last,
                 !copy.has_damaged_log,
                 copy.leads,
@@ -125,10 +128,16 @@ impl Survey {
             copy.members(),
         );
         // An intact voter that is still assigned knows which servers matter. Any other replica may be long out of date.
-        let is_informed = self.assigned.contains(&best) && members.is_voter(best) && !copy.is_recovering;
+        let is_informed = self.assigned.contains(&best)
+            && members.is_voter(best)
+            && !copy.is_recovering
+            && !self.is_behind_promotion(copy);
         let matters = |id: &ServerId| !is_informed || self.recent.contains(id) || members.is_voter(*id);
         let may_answer = |id| self.copies.contains_key(&id) || self.unresponsive.contains(&id);
-        let is_led = |other: &ReplicaReport| other.leads && other.members().has_quorum(may_answer);
+        let is_led = |other: &ReplicaReport| {
+            let is_outdated = self.is_behind_promotion(other) && !seeded::has("outdated-leader-kept");
+            other.leads && !is_outdated && other.members().has_quorum(may_answer)
+        };
         let mut current = self.copies.iter().filter(|(_, other)| other.epoch >= copy.epoch);
         if self.unresponsive.iter().any(matters) || current.clone().any(|(_, other)| is_led(other)) {
             return Decision::Wait;
@@ -153,6 +162,10 @@ impl Survey {
         }
     }
 
+    fn is_behind_promotion(&self, copy: &ReplicaReport) -> bool {
+        copy.epoch < self.promoted_epoch && !seeded::has("promotion-forgotten")
+    }
+
     /// Whether entries may have been committed that the longest log, on server `best`, lacks: it has missed a promotion, or
     /// a majority of its voters is gone or may have had a longer one.
     fn may_lack_entries(&self, best: ServerId) -> bool {
@@ -161,7 +174,7 @@ impl Survey {
             |voters: &BTreeSet<ServerId>| 2 * voters.iter().filter(is_unsure).count() > voters.len();
         self.copies.get(&best).is_none_or(|copy| {
             copy.has_lost_sequences
-                || (copy.epoch < self.promoted_epoch && !seeded::has("promotion-forgotten"))
+                || self.is_behind_promotion(copy)
                 || copy.voters.is_empty()
                 || copy.voters.iter().any(is_majority)
         })
@@ -181,6 +194,18 @@ impl Survey {
     }
 }
 
+/// Whether the meta state records a later promotion than `replica` has taken part in. Replicas that were given up can return
+/// together, and elect one of their own.
+pub(super) fn has_missed_promotion<N: Node>(node: &N, group: u64, replica: &N::Replica) -> bool {
+    let promoted_epoch = node.meta().read(|registry| registry.promoted_epoch(group));
+    let is_behind = || {
+        replica
+            .member()
+            .is_some_and(|member| member.epoch() < promoted_epoch)
+    };
+    promoted_epoch > 0 && is_behind() && !seeded::has("outdated-leader-kept")
+}
+
 pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
     let (meta, status) = (node.meta(), replica.raft_status());
     let is_ordinary = |assigned: &Assigned| {
@@ -189,6 +214,7 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
         let was_promoted = epoch_of(status.term) > 0 && !seeded::has("epochs-unsurveyed");
         !has_moved(assigned)
             && !was_promoted
+            && !has_missed_promotion(node, group, replica)
             && !status.is_recovering
             && status.last.is_some()
             && !node.is_rescuing()
@@ -331,6 +357,13 @@ async fn promote<N: Node>(
         return Ok(());
     };
     member.stop().await;
+    let has_led = survey.copies.get(&node.me()).is_some_and(|copy| copy.leads);
+    // Only a leader's own entries may have been added since the survey. Otherwise record nothing, or a gap would follow.
+    let is_surveyed = |now: &Position| *now == last || (has_led && now.term == last.term && *now > last);
+    let Some(last) = member.last().filter(is_surveyed) else {
+        replica.resume();
+        return Ok(());
+    };
     let record = rpc::RecordDurables {
         group: assigned.group,
         changes: before_promotion(),
@@ -383,7 +416,7 @@ fn announce_promotion(node: &impl Node, assigned: &Assigned, survey: &Survey) {
             assigned.account,
             assigned.config.name
         );
-    } else if copy.epoch < survey.promoted_epoch {
+    } else if survey.is_behind_promotion(copy) {
         node.notify(Notice::Loss(
             assigned,
             "the replica that was promoted in place of this one is lost",
@@ -531,6 +564,20 @@ mod tests {
         assert_eq!(outcome(0, 0), (Decision::Elect(END), false));
         assert_eq!(outcome(7, 7), (Decision::Elect(END), false));
         assert_eq!(outcome(7, 0), (Decision::Promote(2, END), true));
+    }
+
+    #[test]
+    fn a_leader_that_has_missed_a_promotion_is_promoted_once_no_better_replica_can_exist() {
+        let mut led = survey(&[(1, 10), (2, 9), (3, 0)], &[]);
+        led.copies.get_mut(&2).unwrap().leads = true;
+        assert_eq!(led.decide(), Decision::Wait);
+        led.promoted_epoch = 7;
+        assert_eq!(
+            (led.decide(), led.may_lack_entries(2)),
+            (Decision::Promote(2, END), true)
+        );
+        led.unresponsive.insert(7);
+        assert_eq!(led.decide(), Decision::Wait);
     }
 
     #[test]

@@ -120,6 +120,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a replica that has missed a promotion continues without a gap",
     ),
     probed(
+        "outdated-leader-kept",
+        "replicas that have missed a promotion elect a leader, which continues without a gap",
+    ),
+    probed(
         "lost-ids-kept",
         "a leader that lost a message still reports it as a duplicate",
     ),

@@ -99,6 +99,8 @@ pub struct StreamTask<H: Host> {
     overflow: Overflow,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
+    /// The overwritten values of the leader's watchers, in case this server succeeds it.
+    pub(super) initial_values: Vec<u8>,
     /// The buffers of the last round, for reuse.
     spare: Inbox<H>,
     /// What has arrived while a checkpoint waited for the entries in flight.
@@ -144,6 +146,7 @@ impl<H: Host> StreamTask<H> {
             tiering: H::Tiering::default(),
             overflow: Overflow::default(),
             fast_batches: Vec::new(),
+            initial_values: Vec::new(),
             spare: Inbox::default(),
             postponed: VecDeque::new(),
             is_disconnected: false,

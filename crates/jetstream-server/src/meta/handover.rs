@@ -7,7 +7,8 @@
 //! 3. It pauses deliveries and withdraws its interest from the routes, so that the clients' servers defer pulls and acks.
 //!    Without a relay they defer publishes too.
 //! 4. It handles the messages that are still in transit, unsubscribes, and waits until all its proposals are committed.
-//! 5. It sends its open fast batches to the followers, and transfers the raft leadership.
+//! 5. It sends its open fast batches to the followers, and its watchers' overwritten values to the successor. Then it
+//!    transfers the raft leadership.
 //! 6. It gives the successor what it has held.
 //!
 //! When a consumer moves, its old server drains first. The stream's leader collects the pulls and acks that arrive
@@ -50,6 +51,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Deliveries resume after this time even if the handover never completes.
 const PAUSE_TIMEOUT_NS: u64 = 3_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Size of the parts in which messages are sent to the successor.
+const PART_BYTES: usize = 1 << 20;
 
 /// A handover request to another peer of a stream. The reply is `Some(true)` if the peer carried it out. Earlier
 /// versions reject these requests, and the sender then continues without them.
@@ -68,6 +71,8 @@ pub(crate) enum HandoverRequest {
     },
     /// Continue these fast batches if you become the leader.
     FastBatches(Base64Bytes),
+    /// Keep this part of the watchers' overwritten values, in case you become the leader. Offset 0 drops earlier ones.
+    InitialValues { offset: usize, part: Base64Bytes },
     /// To the stream's leader: take back the consumers of the sender, which is stopping.
     Recall,
     /// A step of the relay `name`. Needs `LEVEL_READS`.
@@ -189,12 +194,41 @@ impl Handovers<'_> {
             .await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
-        self.node
+        let values = stream.ask(HandoverStep::InitialValues).await.unwrap_or_default();
+        self.send_initial_values(stream, successor, values.chunks(PART_BYTES))
+            .await;
+        let transferred = self
+            .node
             .leadership()
             .hand_over_to(member, peers, placement)
-            .await?;
+            .await;
+        if transferred.is_err() && !values.is_empty() {
+            // An empty first part makes the successor free the others.
+            self.send_initial_values(stream, successor, [&[][..]].into_iter())
+                .await;
+        }
+        transferred?;
         wait_until(|| async { !stream.is_leader() }).await;
         Ok(())
+    }
+
+    /// Sends the `parts` of the watchers' overwritten values. The successor needs them before it delivers anything.
+    async fn send_initial_values(
+        self,
+        stream: &Stream,
+        successor: ServerId,
+        parts: impl Iterator<Item = &[u8]>,
+    ) {
+        let Some(group) = self.node.local_replicas.group_of(stream) else {
+            return;
+        };
+        for (n, part) in parts.enumerate() {
+            let (offset, part) = (n * PART_BYTES, Base64Bytes::new(part));
+            let request = HandoverRequest::InitialValues { offset, part };
+            if !self.send_handover(successor, group, request).await {
+                return;
+            }
+        }
     }
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
@@ -356,6 +390,12 @@ impl Handovers<'_> {
                 stream
                     .ask(|reply| HandoverStep::StoreFastBatches(batches.bytes(), reply))
                     .await?;
+            }
+            HandoverRequest::InitialValues { offset, part } => {
+                let part = part.bytes();
+                return stream
+                    .ask(|reply| HandoverStep::StoreInitialValues { offset, part, reply })
+                    .await;
             }
             HandoverRequest::Relay { name, step } => {
                 return relay::on_request(self.node, &stream, from, name, step).await;

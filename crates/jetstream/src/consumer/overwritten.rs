@@ -3,6 +3,8 @@
 //! The official clients take the first `num_pending` deliveries for the content of a bucket. If an overwritten value were left
 //! out, the update of another key could take its place, and a list of keys would lack one that has existed all the time.
 
+mod handover;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -173,20 +175,38 @@ impl Watchers {
     }
 
     /// Copies message `seq`, unless it is damaged or there is no room. Starts to fetch one that is offloaded.
-    fn copy(&self, store: &dyn MsgStore, seq: Seq) -> Option<Arc<Kept>> {
-        let has_room =
-            |meta: &Meta| self.bytes.load(Ordering::Relaxed).saturating_add(size(meta)) <= BYTES_MAX;
-        let (meta, body) = match store.try_load(seq) {
+    fn copy(&mut self, store: &dyn MsgStore, seq: Seq) -> Option<Arc<Kept>> {
+        match store.try_load(seq) {
             Ok(loaded) => {
-                let original = loaded.ok().filter(|message| has_room(&message.clone().into()))?;
+                let original = loaded
+                    .ok()
+                    .filter(|message| self.has_room(&message.clone().into()))?;
                 let message = detach(&original)?;
-                (Meta::from(message.clone()), Some(message).into())
+                self.keep(message.clone().into(), Some(message))
             }
-            Err(_) => (store.meta(seq).ok().filter(has_room)?, OnceLock::new()),
-        };
+            Err(_) => self.keep(store.meta(seq).ok()?, None),
+        }
+    }
+
+    fn has_room(&self, meta: &Meta) -> bool {
+        self.bytes.load(Ordering::Relaxed).saturating_add(size(meta)) <= BYTES_MAX
+    }
+
+    /// Counts a copy against the limit, unless there is no room. One without a `body` is still offloaded.
+    fn keep(&mut self, meta: Meta, body: Option<Message>) -> Option<Arc<Kept>> {
+        if !self.has_room(&meta) {
+            return None;
+        }
         self.bytes.fetch_add(size(&meta), Ordering::Relaxed);
-        let total = Arc::clone(&self.bytes);
-        Some(Arc::new(Kept { meta, body, total }))
+        let kept = Arc::new(Kept {
+            meta,
+            body: body.map_or_else(OnceLock::new, |body| Some(body).into()),
+            total: Arc::clone(&self.bytes),
+        });
+        if kept.body.get().is_none() {
+            self.fetching.push(Arc::downgrade(&kept));
+        }
+        Some(kept)
     }
 }
 
@@ -207,17 +227,22 @@ impl Consumers {
         let subjects = batch.records().map(|(_, record)| record.subject());
         let superseded = subjects.filter_map(|subject| Some((store.last_for(subject)?, subject)));
         for (seq, subject) in superseded.collect::<BTreeMap<_, _>>() {
-            let mut copy = None;
-            for id in &watchers.ids {
-                if let Some(consumer) = slots.get_mut(id).filter(|c| !c.is_remote)
-                    && consumer.awaits_initial(seq.0, subject)
-                    && let Some(kept) = copy.get_or_insert_with(|| watchers.copy(store, seq))
-                {
-                    consumer.overwritten.stored.insert(seq.0, Arc::clone(kept));
+            let is_waiting = |c: &Consumer| !c.is_remote && c.awaits_initial(seq.0, subject);
+            let ids = Vec::from_iter(
+                watchers
+                    .ids
+                    .iter()
+                    .copied()
+                    .filter(|id| slots.get(id).is_some_and(|c| is_waiting(c))),
+            );
+            let Some(kept) = ids.first().and_then(|_| watchers.copy(store, seq)) else {
+                continue;
+            };
+            for id in ids {
+                if let Some(consumer) = slots.get_mut(&id) {
+                    consumer.overwritten.stored.insert(seq.0, Arc::clone(&kept));
                 }
             }
-            let offloaded = copy.flatten().filter(|kept| kept.body.get().is_none());
-            watchers.fetching.extend(offloaded.as_ref().map(Arc::downgrade));
         }
     }
 

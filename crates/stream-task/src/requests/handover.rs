@@ -8,6 +8,9 @@ use natterjack_store::seeded;
 use super::Reply;
 use crate::{Host, MissedRequest, Output as _, ServedBy, StreamContext, StreamTask};
 
+/// Twice the limit of a leader's copies, which leaves room for each watcher's list of them.
+const INITIAL_VALUES_BYTES_MAX: usize = 128 << 20;
+
 /// A step in the handover of a stream or of one of its consumers.
 pub enum HandoverStep {
     /// Pauses the deliveries of all consumers until this monotonic time.
@@ -37,6 +40,14 @@ pub enum HandoverStep {
     FastBatches(Reply<Option<Vec<u8>>>),
     /// Keeps the leader's open fast batches, in case this server succeeds it.
     StoreFastBatches(Vec<u8>, Reply<()>),
+    /// The overwritten values that watchers have yet to deliver.
+    InitialValues(Reply<Vec<u8>>),
+    /// Keeps the part of those that begins at `offset`, in case this server succeeds the leader.
+    StoreInitialValues {
+        offset: usize,
+        part: Vec<u8>,
+        reply: Reply<bool>,
+    },
     /// The consumers that the given follower serves, as the leader knows them.
     ConsumersAt(ServerId, Reply<Vec<u32>>),
     /// Whether this server serves consumers as a follower.
@@ -97,6 +108,10 @@ impl HandoverStep {
                 task.fast_batches = batches;
                 reply.done();
             }
+            Self::InitialValues(reply) => reply.send(cx.group.initial_values()),
+            Self::StoreInitialValues { offset, part, reply } => {
+                reply.send(store_part(&mut task.initial_values, offset, part))
+            }
             Self::ConsumersAt(server, reply) => {
                 let remote = cx.group.consumers().served_remotely();
                 reply.send(remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect());
@@ -114,6 +129,18 @@ impl HandoverStep {
             Self::RecallConsumers { available } => recall_consumers(cx, &available),
         }
     }
+}
+
+/// Appends `part` to `received`, or starts anew at `offset` 0. Returns `false` if it does not follow, or is too much.
+fn store_part(received: &mut Vec<u8>, offset: usize, part: Vec<u8>) -> bool {
+    if offset == 0 {
+        *received = Vec::new();
+    }
+    let fits = offset == received.len() && offset.saturating_add(part.len()) <= INITIAL_VALUES_BYTES_MAX;
+    if fits {
+        received.extend(part);
+    }
+    fits
 }
 
 fn release<H: Host>(cx: &mut StreamContext<H>, earlier: &[u8]) {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use async_nats::Client;
 use async_nats::jetstream::consumer::pull::OrderedConfig;
-use futures_util::TryStreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use natterjack_tests::patient::{self, fill};
-use natterjack_tests::{Options, Outcome, Server, StallingDisk, api, cluster_of, run_within};
+use natterjack_tests::{Options, Outcome, Server, StallingDisk, api, cluster_of, eventually, run_within};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -72,5 +72,50 @@ fn a_leader_without_a_lease_starts_no_reader() -> Outcome {
         let is_created = matches!(&answer, Ok(Ok(info)) if info.get("error").is_none());
         assert!(!is_created, "{answer:?}");
         signal_followers(Signal::CONT)
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_watcher_gets_its_overwritten_initial_values_after_a_step_down() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster_of((0..3).map(|_| Options::default()).collect(), "", "").await?;
+        let client = servers[0].client().await?;
+        let config = json!({"name": "S", "subjects": ["S.*"], "num_replicas": 3, "max_msgs_per_subject": 1});
+        patient::api(&client, "STREAM.CREATE.S", &config.to_string()).await?;
+        // Together the values need several parts.
+        for key in 1..=6 {
+            patient::publish(&client, &format!("S.{key}"), &[], vec![key; 700_000].into()).await?;
+        }
+        // Nothing is delivered before somebody subscribes.
+        let config = json!({"deliver_subject": "values", "deliver_policy": "last_per_subject", "ack_policy": "none",
+            "filter_subject": "S.*", "mem_storage": true, "inactive_threshold": 120_000_000_000_u64});
+        let request = json!({"stream_name": "S", "config": config});
+        patient::api(&client, "CONSUMER.CREATE.S", &request.to_string()).await?;
+        for key in 2..=5 {
+            patient::publish(&client, &format!("S.{key}"), &[], "new".into()).await?;
+        }
+        let leader = async || {
+            Outcome::Ok(patient::api(&client, "STREAM.INFO.S", "").await?["cluster"]["leader"].take())
+        };
+        for _ in 0..2 {
+            let before = leader().await?;
+            patient::api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
+            eventually("another leader", LIMIT, || async {
+                let now = leader().await?;
+                Ok((now.is_string() && now != before).then_some(()))
+            })
+            .await?;
+        }
+        let mut values = client.subscribe("values").await?;
+        for key in 1..=6 {
+            let value = values.next().await.ok_or("no subscription")?;
+            assert!(
+                value.payload == vec![key; 700_000],
+                "{} instead of key {key}",
+                value.subject
+            );
+        }
+        Ok(())
     })
 }

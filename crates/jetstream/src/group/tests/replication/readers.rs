@@ -1,6 +1,6 @@
 //! Readers, which the leader creates and deletes before it logs them.
 
-use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::stream::Retention;
 
 use super::replicas::{ReplicaPair, SeededRng};
@@ -91,6 +91,55 @@ fn a_short_lived_reader_never_reaches_the_log() {
     tick(&mut pair);
     assert!(!pair.commit_one());
     pair.end();
+}
+
+/// Starts a watcher of the keys a, b and c, delivers a, and overwrites a and b. Returns the copies for the next leader.
+fn watch_and_overwrite(history: i64) -> (ReplicaPair, u32, Vec<u8>) {
+    let mut pair = ReplicaPair::new(|config| config.max_msgs_per_subject = history);
+    for key in ["s.a", "s.b", "s.c"] {
+        pair.publish(key, None);
+    }
+    pair.settle();
+    let watcher = ConsumerConfig {
+        deliver_policy: DeliverPolicy::LastPerSubject,
+        filter_subject: "s.*".into(),
+        ..config("w")
+    };
+    let (now, leader) = (pair.now, pair.leader());
+    let command = leader.group.prepare_consumer("w".into(), watcher, now);
+    let id = leader.group.start_reader(&command, now, &mut leader.fx).unwrap();
+    assert_eq!(next(&mut pair, id).unwrap(), "1");
+    pair.publish("s.a", None);
+    pair.publish("s.b", None);
+    drain(&mut pair);
+    let values = pair.leader().group.initial_values();
+    (pair, id, values)
+}
+
+#[test]
+fn the_next_leader_delivers_a_watchers_overwritten_values() {
+    for history in [1, 2] {
+        let (mut pair, id, values) = watch_and_overwrite(history);
+        pair.swap_leader(0);
+        pair.leader().group.adopt_initial_values(&values);
+        // With a history, only this evicts the initial value.
+        pair.publish("s.b", None);
+        pair.settle();
+        let delivered = [(); 3].map(|()| next(&mut pair, id).unwrap());
+        assert_eq!(delivered, ["2", "3", "4"], "history {history}");
+    }
+}
+
+#[test]
+fn outdated_or_truncated_values_of_the_previous_leader_are_not_delivered() {
+    let (mut pair, id, values) = watch_and_overwrite(1);
+    assert_eq!(next(&mut pair, id).unwrap(), "2");
+    drain(&mut pair);
+    pair.swap_leader(0);
+    for length in 0..=values.len() {
+        pair.leader().group.adopt_initial_values(&values[..length]);
+    }
+    assert_eq!(next(&mut pair, id).unwrap(), "3");
 }
 
 #[test]

@@ -62,7 +62,10 @@ impl StreamGroup {
         }
         let cleaned = match message.headers {
             [] => None,
-            block => without_server_claims(block),
+            block => {
+                let kept = self.stream.without_origin_directives(message);
+                without_server_claims(kept.as_deref().unwrap_or(block)).or(kept)
+            }
         };
         let message = &Incoming {
             headers: cleaned.as_deref().unwrap_or(message.headers),

@@ -287,7 +287,7 @@ impl Stream {
 }
 
 /// Whether the header `name` was only for the original publish.
-fn is_publish_only_header(name: &[u8]) -> bool {
+pub(super) fn is_publish_only_header(name: &[u8]) -> bool {
     name.starts_with(headers::EXPECTED_PREFIX.as_bytes())
         || name.starts_with(headers::BATCH_PREFIX.as_bytes())
 }

@@ -237,3 +237,42 @@ fn nothing_is_republished_to_the_api() {
     let republished: Vec<_> = sent.filter(|to| to.starts_with("$JS.")).collect();
     assert_eq!(republished, ["$JS.harmless"]);
 }
+
+#[test]
+fn a_republished_message_is_stored_without_the_headers_for_its_first_stream() {
+    let origin = "Nats-Stream: O\r\nNats-Subject: o.a\r\nNats-Sequence: 1\r\nNats-Time-Stamp: t\r\nNats-Last-Sequence: 0\r\n";
+    let directives = [
+        "Nats-Stream-Source: T 1 > > t.a",
+        "Nats-Expected-Stream: O",
+        "Nats-Expected-Last-Subject-Sequence: 99",
+        "Nats-Batch-Id: b\r\nNats-Batch-Sequence: 2",
+        "Nats-Rollup: sub",
+        "Nats-TTL: 1h",
+        "Nats-Incr: 1",
+        "Nats-Schedule: @hourly\r\nNats-Schedule-Target: o.b",
+        "Nats-Scheduler: o.a\r\nNats-Schedule-Next: purge",
+    ];
+    let mut world = World::new(|_| {});
+    for (seq, directive) in (1..).zip(directives) {
+        let republished = format!("NATS/1.0\r\nOwn: 1\r\n{directive}\r\n{origin}\r\n");
+        // The directives of a client that forwards such a message count, and are refused here.
+        let forwarded = format!("NATS/1.0\r\nOwn: 1\r\n{origin}{directive}\r\n\r\n");
+        let ack = Some(&b"pub"[..]);
+        for (headers, reply) in [(&forwarded, None), (&republished, ack), (&republished, None)] {
+            let message = Incoming {
+                subject: b"s.a",
+                reply,
+                headers: headers.as_bytes(),
+                payload: b"x",
+            };
+            world.group.publish(world.now, &message, &mut world.fx);
+            world.settle();
+        }
+        assert_eq!(world.group.info(world.now).state.last_seq, seq, "{directive}");
+        let stored = world.group.store().try_load(Seq(seq)).unwrap().unwrap();
+        assert_eq!(
+            stored.headers(),
+            format!("NATS/1.0\r\nOwn: 1\r\n{origin}\r\n").as_bytes()
+        );
+    }
+}

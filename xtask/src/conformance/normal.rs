@@ -149,7 +149,9 @@ impl Names {
         }
         match value {
             // A unique id without digits looks like any word, so it is recognised by its position.
-            Json::Text(id) if key == "id" && id.len() == NUID_LENGTH => Json::Text("<nuid>".to_owned()),
+            Json::Text(id) if (key == "id" || key.ends_with("_id")) && id.len() == NUID_LENGTH => {
+                Json::Text("<nuid>".to_owned())
+            }
             Json::Text(subject) if key == "deliver_subject" => {
                 Json::Text(self.text(&without_last_id(subject)))
             }
@@ -394,6 +396,14 @@ mod tests {
         let subject = |last: &str| without_last_id(format!("$JS.SNAPSHOT.RESTORE.S.{last}"));
         assert_eq!(subject("HFgEuWhoozVoItzLGPnWTL"), "$JS.SNAPSHOT.RESTORE.S.<nuid>");
         assert_eq!(subject("short"), "$JS.SNAPSHOT.RESTORE.S.short");
+    }
+
+    #[test]
+    fn a_member_may_be_an_id_without_a_digit() {
+        for key in ["id", "pinned_id", "pinned_client_id"] {
+            let id = Json::Text("RVWgLhVNsOilynutSFYziz".into());
+            assert!(Names::new(String::new()).member(key, id) == Json::Text("<nuid>".into()));
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@
 //! 3. It pauses deliveries and withdraws its interest from the routes, so that the clients' servers defer pulls and acks.
 //!    Without a relay they defer publishes too.
 //! 4. It handles the messages that are still in transit, unsubscribes, and waits until all its proposals are committed.
-//! 5. It sends its open fast batches to the followers, and its watchers' overwritten values to the successor. Then it
-//!    transfers the raft leadership.
+//! 5. It sends its open fast batches and its watchers' overwritten values to the followers, and transfers the raft
+//!    leadership.
 //! 6. It gives the successor what it has held.
 //!
 //! When a consumer moves, its old server drains first. The stream's leader collects the pulls and acks that arrive
@@ -16,6 +16,7 @@
 //!
 //! Every wait has a timeout. A crash at any step is handled as an ordinary loss of the leader.
 
+mod initial_values;
 mod relay;
 
 use std::future::Future;
@@ -36,6 +37,7 @@ use natterjack_stream_task::{Base64Bytes, HandoverStep, MissedRequest, PullEvent
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use self::initial_values::InitialValues;
 pub(crate) use self::relay::Relays;
 use self::relay::{OpenRelay, RelayStep};
 use super::requests;
@@ -51,8 +53,6 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Deliveries resume after this time even if the handover never completes.
 const PAUSE_TIMEOUT_NS: u64 = 3_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Size of the parts in which messages are sent to the successor.
-const PART_BYTES: usize = 1 << 20;
 
 /// A handover request to another peer of a stream. The reply is `Some(true)` if the peer carried it out. Earlier
 /// versions reject these requests, and the sender then continues without them.
@@ -71,7 +71,8 @@ pub(crate) enum HandoverRequest {
     },
     /// Continue these fast batches if you become the leader.
     FastBatches(Base64Bytes),
-    /// Keep this part of the watchers' overwritten values, in case you become the leader. Offset 0 drops earlier ones.
+    /// Keep this part of the watchers' overwritten values, in case you become the leader. Offset 0 drops earlier ones,
+    /// and an empty part those of the sender.
     InitialValues { offset: usize, part: Base64Bytes },
     /// To the stream's leader: take back the consumers of the sender, which is stopping.
     Recall,
@@ -106,6 +107,12 @@ impl DeliveryPause {
         let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_TIMEOUT_NS);
         stream.send(HandoverStep::PauseDeliveries(until_ns));
         Self { stream, until_ns }
+    }
+
+    /// Starts the pause's timeout again.
+    fn extend(&mut self) {
+        self.until_ns = clock::mono() + PAUSE_TIMEOUT_NS;
+        self.stream.send(HandoverStep::PauseDeliveries(self.until_ns));
     }
 
     /// Waits until all of this server's proposals for the stream are committed.
@@ -167,10 +174,14 @@ impl Handovers<'_> {
         };
         self.drain_successor(stream, successor).await;
         let relay = OpenRelay::open(self.node, stream).await;
-        let result = self.transfer(stream, &member, successor, peers, placement).await;
+        let mut values = InitialValues::new(self, stream);
+        let result = self
+            .transfer(stream, &member, successor, (peers, placement), &mut values)
+            .await;
         if let Some(relay) = relay {
             relay.close().await;
         }
+        values.free().await;
         result
     }
 
@@ -180,10 +191,10 @@ impl Handovers<'_> {
         stream: &Arc<Stream>,
         member: &Member,
         successor: ServerId,
-        peers: &[Peer],
-        placement: Option<&Placement>,
+        (peers, placement): (&[Peer], Option<&Placement>),
+        values: &mut InitialValues<'_>,
     ) -> Result<(), ApiError> {
-        let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
+        let (mut pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
         stream.ask(HandoverStep::WithdrawInterest).await;
         let round_trip = self.node.send_request(successor, &MetaMembers);
         let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
@@ -194,41 +205,18 @@ impl Handovers<'_> {
             .await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
-        let values = stream.ask(HandoverStep::InitialValues).await.unwrap_or_default();
-        self.send_initial_values(stream, successor, values.chunks(PART_BYTES))
-            .await;
-        let transferred = self
-            .node
-            .leadership()
-            .hand_over_to(member, peers, placement)
-            .await;
-        if transferred.is_err() && !values.is_empty() {
-            // An empty first part makes the successor free the others.
-            self.send_initial_values(stream, successor, [&[][..]].into_iter())
-                .await;
+        let (me, voters) = (self.node.peers.me(), member.status().members.all());
+        let holders = values.share(&voters, &mut pause).await;
+        let mut candidates = peers.to_vec();
+        candidates.retain(|peer| peer.id == me || holders.contains(&peer.id));
+        // Earlier versions take no values, and a leader that stops must be replaced in any case.
+        if successors(&candidates, me, &voters, placement).is_err() {
+            candidates = peers.to_vec();
         }
-        transferred?;
+        let leadership = self.node.leadership();
+        leadership.hand_over_to(member, &candidates, placement).await?;
         wait_until(|| async { !stream.is_leader() }).await;
         Ok(())
-    }
-
-    /// Sends the `parts` of the watchers' overwritten values. The successor needs them before it delivers anything.
-    async fn send_initial_values(
-        self,
-        stream: &Stream,
-        successor: ServerId,
-        parts: impl Iterator<Item = &[u8]>,
-    ) {
-        let Some(group) = self.node.local_replicas.group_of(stream) else {
-            return;
-        };
-        for (n, part) in parts.enumerate() {
-            let (offset, part) = (n * PART_BYTES, Base64Bytes::new(part));
-            let request = HandoverRequest::InitialValues { offset, part };
-            if !self.send_handover(successor, group, request).await {
-                return;
-            }
-        }
     }
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
@@ -393,8 +381,17 @@ impl Handovers<'_> {
             }
             HandoverRequest::InitialValues { offset, part } => {
                 let part = part.bytes();
+                if part.is_empty() && stream.raft_status().leads && !stream.is_leader() {
+                    // This server has won the election, and is about to adopt them.
+                    return Some(true);
+                }
                 return stream
-                    .ask(|reply| HandoverStep::StoreInitialValues { offset, part, reply })
+                    .ask(|reply| HandoverStep::StoreInitialValues {
+                        from,
+                        offset,
+                        part,
+                        reply,
+                    })
                     .await;
             }
             HandoverRequest::Relay { name, step } => {

@@ -42,8 +42,10 @@ pub enum HandoverStep {
     StoreFastBatches(Vec<u8>, Reply<()>),
     /// The overwritten values that watchers have yet to deliver.
     InitialValues(Reply<Vec<u8>>),
-    /// Keeps the part of those that begins at `offset`, in case this server succeeds the leader.
+    /// Keeps the part of those that begins at `offset`, in case this server succeeds the leader `from`. An empty part
+    /// frees what that server has sent.
     StoreInitialValues {
+        from: ServerId,
         offset: usize,
         part: Vec<u8>,
         reply: Reply<bool>,
@@ -109,9 +111,12 @@ impl HandoverStep {
                 reply.done();
             }
             Self::InitialValues(reply) => reply.send(cx.group.initial_values()),
-            Self::StoreInitialValues { offset, part, reply } => {
-                reply.send(store_part(&mut task.initial_values, offset, part))
-            }
+            Self::StoreInitialValues {
+                from,
+                offset,
+                part,
+                reply,
+            } => reply.send(store_part(&mut task.initial_values, from, offset, part)),
             Self::ConsumersAt(server, reply) => {
                 let remote = cx.group.consumers().served_remotely();
                 reply.send(remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect());
@@ -132,9 +137,18 @@ impl HandoverStep {
 }
 
 /// Appends `part` to `received`, or starts anew at `offset` 0. Returns `false` if it does not follow, or is too much.
-fn store_part(received: &mut Vec<u8>, offset: usize, part: Vec<u8>) -> bool {
+fn store_part(
+    (sender, received): &mut (ServerId, Vec<u8>),
+    from: ServerId,
+    offset: usize,
+    part: Vec<u8>,
+) -> bool {
+    // The next leader may already be handing over in its turn.
+    if from != *sender && (offset > 0 || part.is_empty()) {
+        return false;
+    }
     if offset == 0 {
-        *received = Vec::new();
+        (*sender, *received) = (from, Vec::new());
     }
     let fits = offset == received.len() && offset.saturating_add(part.len()) <= INITIAL_VALUES_BYTES_MAX;
     if fits {

@@ -75,47 +75,83 @@ fn a_leader_without_a_lease_starts_no_reader() -> Outcome {
     })
 }
 
+/// Creates a bucket, and a watcher that has yet to deliver six values, four of which are then overwritten.
+async fn overwrite_initial_values(client: &Client) -> Outcome {
+    // Together the values need several parts.
+    for key in 1..=6 {
+        patient::publish(client, &format!("S.{key}"), &[], vec![key; 700_000].into()).await?;
+    }
+    // Nothing is delivered before somebody subscribes.
+    let config = json!({"deliver_subject": "values", "deliver_policy": "last_per_subject", "ack_policy": "none",
+        "filter_subject": "S.*", "mem_storage": true, "inactive_threshold": 120_000_000_000_u64});
+    let request = json!({"stream_name": "S", "config": config});
+    patient::api(client, "CONSUMER.CREATE.S", &request.to_string()).await?;
+    for key in 2..=5 {
+        patient::publish(client, &format!("S.{key}"), &[], "new".into()).await?;
+    }
+    Ok(())
+}
+
+async fn expect_initial_values(client: &Client) -> Outcome {
+    let mut values = client.subscribe("values").await?;
+    for key in 1..=6 {
+        let value = values.next().await.ok_or("no subscription")?;
+        assert!(
+            value.payload == vec![key; 700_000],
+            "{} instead of key {key}",
+            value.subject
+        );
+    }
+    Ok(())
+}
+
+async fn create_bucket(client: &Client) -> Outcome {
+    let config = json!({"name": "S", "subjects": ["S.*"], "num_replicas": 3, "max_msgs_per_subject": 1});
+    patient::api(client, "STREAM.CREATE.S", &config.to_string()).await?;
+    Ok(())
+}
+
+/// Makes the stream's leader step down, and returns the indexes of that server and of the next leader.
+async fn step_down(client: &Client) -> Outcome<(usize, usize)> {
+    let leader = async || {
+        let info = patient::api(client, "STREAM.INFO.S", "").await?;
+        Outcome::Ok((0..3).find(|n| info["cluster"]["leader"] == format!("n{}", n + 1)))
+    };
+    let before = eventually("a leader", LIMIT, &leader).await?;
+    patient::api(client, "STREAM.LEADER.STEPDOWN.S", "").await?;
+    let after = eventually("another leader", LIMIT, || async {
+        Ok(leader().await?.filter(|now| *now != before))
+    });
+    Ok((before, after.await?))
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_watcher_gets_its_overwritten_initial_values_after_a_step_down() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster_of((0..3).map(|_| Options::default()).collect(), "", "").await?;
         let client = servers[0].client().await?;
-        let config = json!({"name": "S", "subjects": ["S.*"], "num_replicas": 3, "max_msgs_per_subject": 1});
-        patient::api(&client, "STREAM.CREATE.S", &config.to_string()).await?;
-        // Together the values need several parts.
-        for key in 1..=6 {
-            patient::publish(&client, &format!("S.{key}"), &[], vec![key; 700_000].into()).await?;
-        }
-        // Nothing is delivered before somebody subscribes.
-        let config = json!({"deliver_subject": "values", "deliver_policy": "last_per_subject", "ack_policy": "none",
-            "filter_subject": "S.*", "mem_storage": true, "inactive_threshold": 120_000_000_000_u64});
-        let request = json!({"stream_name": "S", "config": config});
-        patient::api(&client, "CONSUMER.CREATE.S", &request.to_string()).await?;
-        for key in 2..=5 {
-            patient::publish(&client, &format!("S.{key}"), &[], "new".into()).await?;
-        }
-        let leader = async || {
-            Outcome::Ok(patient::api(&client, "STREAM.INFO.S", "").await?["cluster"]["leader"].take())
-        };
-        for _ in 0..2 {
-            let before = leader().await?;
-            patient::api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
-            eventually("another leader", LIMIT, || async {
-                let now = leader().await?;
-                Ok((now.is_string() && now != before).then_some(()))
-            })
-            .await?;
-        }
-        let mut values = client.subscribe("values").await?;
-        for key in 1..=6 {
-            let value = values.next().await.ok_or("no subscription")?;
-            assert!(
-                value.payload == vec![key; 700_000],
-                "{} instead of key {key}",
-                value.subject
-            );
-        }
-        Ok(())
+        create_bucket(&client).await?;
+        overwrite_initial_values(&client).await?;
+        step_down(&client).await?;
+        step_down(&client).await?;
+        expect_initial_values(&client).await
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_watcher_gets_its_overwritten_initial_values_if_the_first_choice_of_leader_hangs() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster_of((0..3).map(|_| Options::default()).collect(), "", "").await?;
+        create_bucket(&servers[0].client().await?).await?;
+        // Leaders take turns, so the third server is next.
+        let (first, second) = step_down(&servers[0].client().await?).await?;
+        let (client, third) = (servers[second].client().await?, &servers[3 - first - second]);
+        overwrite_initial_values(&client).await?;
+        third.signal(Signal::STOP)?;
+        step_down(&client).await?;
+        third.signal(Signal::CONT)?;
+        expect_initial_values(&client).await
     })
 }

@@ -27,9 +27,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    Base64Bytes, HandoverRequest, INTEREST_DELAY, PART_BYTES, POLL_INTERVAL, STEP_TIMEOUT, wait_until,
-};
+use super::{Base64Bytes, HandoverRequest, INTEREST_DELAY, POLL_INTERVAL, STEP_TIMEOUT, wait_until};
 use crate::meta::requests;
 use crate::reconcile::node::ClusterNode;
 use crate::stream::{Stream, subscriptions};
@@ -44,6 +42,8 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOTE_INTEREST_DELAY: Duration = Duration::from_millis(250);
 /// Interval at which a voter asks whether the relay that it expects is still open.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Size of the parts in which held messages are sent.
+const PART_BYTES: usize = 1 << 20;
 /// Most bytes that a leader accepts from its predecessor, whose open batches and backlog are limited to less.
 const RECEIVED_BYTES_MAX: usize = 512 << 20;
 

@@ -99,7 +99,7 @@ pub(super) struct Snapshot {
     pub(super) tiers: BTreeMap<usize, TierStatus>,
     /// Why a policy does not save a stream.
     pub(super) not_saved: BTreeMap<usize, String>,
-    /// The streams in all tiers, if none here has had a message.
+    /// The streams in all tiers of the accounts that have never had a message here.
     pub(super) saved: Vec<SavedStream>,
     /// By the index in `consumers`, for those that need one.
     pub(super) explanations: BTreeMap<usize, (ConsumerStatus, Explanation)>,

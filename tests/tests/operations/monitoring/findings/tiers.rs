@@ -144,6 +144,34 @@ fn a_tier_waits_for_its_restore_and_then_for_the_takeover() -> Outcome {
 }
 
 #[test]
+fn one_account_waits_for_its_restore_beside_another() -> Outcome {
+    run(async {
+        let bucket = tempfile::tempdir()?;
+        let old = start(bucket.path()).await?;
+        let client = old.client().await?;
+        add_stream(&client, "S", json!({"metadata": {"natterjack.tier": "cold"}})).await?;
+        repeat(&old, "PUB S 1\r\nx\r\n", 3).await?;
+        wait_for(&client, "saved_seq", 3).await?;
+        drop(old);
+        let server = Server::with_config(&format!(
+            r#"system_account: SYS, no_auth_user: b, jetstream {{ tiers {{ cold {{ url: "file://{}" }} }} }}
+            accounts {{ SYS {{ users: [{{user: sys, password: x}}] }}, A {{ jetstream: enabled }},
+                B {{ users: [{{user: b, password: x}}], jetstream: enabled }} }}"#,
+            bucket.path().display()
+        ))
+        .await?;
+        add_stream(&server.client().await?, "S", json!({})).await?;
+        patient::fill(&server.jetstream().await?, "S", 1..=1).await?;
+        let found = doctor(&server, "sys").await?.stdout;
+        assert!(
+            found.contains("1 stream to restore, and no stream of the account A"),
+            "{found}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn a_policy_does_not_save_a_memory_stream() -> Outcome {
     run(async {
         let bucket = tempfile::tempdir()?;

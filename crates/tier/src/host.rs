@@ -189,6 +189,8 @@ pub(crate) struct Progress {
     pub(crate) unsaved_since: Option<u64>,
     /// Number of messages that are neither in the bucket nor on this disk.
     pub(crate) lost: u64,
+    /// Number of saved messages without which the operator has let a restore end.
+    pub(crate) unrestored: u64,
     /// Numbers of requests to drop lost messages: received, and handled.
     pub(crate) drops: (u64, u64),
     /// Names of pieces that may be missing or corrupt.
@@ -264,6 +266,12 @@ impl Shared {
         let drops = &mut self.0.lock().drops;
         drops.0 += 1;
         drops.0
+    }
+
+    /// The number of saved messages without which this replica has ended the stream's restore.
+    #[must_use]
+    pub fn unrestored(&self) -> u64 {
+        self.0.lock().unrestored
     }
 
     /// Whether the [`Self::drop_lost`] request with this number is handled.

@@ -152,7 +152,23 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         log("Streams that were already there keep their settings; `stream edit` changes them");
     }
     print(session, &restored)?;
-    check_current(&restored, &streams)
+    check_current(&restored, &streams)?;
+    check_complete(&restored)
+}
+
+/// Fails if `--drop-lost` has let a stream open without some of its saved messages.
+fn check_complete(restored: &[SavedStream]) -> anyhow::Result<()> {
+    let describe = |saved: &SavedStream| {
+        let count = human::plural(human::count(saved.missing.into()), "saved message");
+        format!("{} > {} lacks {count}", saved.account, saved.stream)
+    };
+    let lacking = Vec::from_iter(restored.iter().filter(|saved| saved.missing > 0).map(describe));
+    ensure!(
+        lacking.is_empty(),
+        "all streams are open, but {}. These were dropped as lost; publish them again if you have them",
+        lacking.join(", ")
+    );
+    Ok(())
 }
 
 /// Fails if a stream of an earlier drill is older than the copy in its tier, which was `listed` before this restore began.

@@ -80,6 +80,36 @@ fn streams_are_saved_listed_and_restored() {
 }
 
 #[test]
+fn a_restore_without_lost_messages_says_what_it_lacks() {
+    let bucket = tempfile::tempdir().unwrap();
+    let old = server(bucket.path());
+    ok(&old, "str add P --subjects p --defaults");
+    ok(&old, "pub -J p x --count 3");
+    let saved = json(&old, "tier save cold -j");
+    drop(old);
+    let folder = bucket.path().join("$G/P").join(saved[0]["id"].as_str().unwrap());
+    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        if entry.file_name() != "head" {
+            std::fs::write(entry.path(), "").unwrap();
+        }
+    }
+    let new = server(bucket.path());
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| fails(&new, "tier restore cold"));
+        wait_until("the loss", || {
+            run(&new, "str tier P").out.contains("Lost Messages")
+        });
+        ok(&new, "str tier P --drop-lost -f");
+        assert_has(&waiting.join().unwrap(), &["$G > P lacks 3 saved messages"]);
+    });
+    assert_has(
+        &fails(&new, "tier restore cold"),
+        &["$G > P lacks 3 saved messages"],
+    );
+    ok(&new, "pub -J p x");
+}
+
+#[test]
 fn a_save_names_the_streams_without_a_tier() {
     let bucket = tempfile::tempdir().unwrap();
     let server = server(bucket.path());

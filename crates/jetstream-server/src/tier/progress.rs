@@ -1,5 +1,6 @@
 //! How a stream's leader is doing with its tier, and what a restore or a save asks of it.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +48,9 @@ pub(crate) struct Progress {
     pub(super) tier: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_inherited: bool,
+    /// See [`natterjack_tier::Shared::unrestored`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) missing: Option<NonZeroU64>,
     /// Whether the requested action has succeeded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_done: bool,
@@ -136,6 +140,10 @@ async fn of(jetstream: &JetStream, stream: &Arc<Stream>, action: Option<TierActi
         error: status.error,
         tier: status.tier,
         is_inherited: status.inherited,
+        missing: stream
+            .tier
+            .get()
+            .and_then(|link| NonZeroU64::new(link.shared.unrestored())),
         is_done,
     })
 }

@@ -230,6 +230,7 @@ impl Restore<'_> {
         if let Some(own) = progress.folder.filter(|own| own.saved_ns != 0) {
             (listed.saved_seq, listed.saved_time) = (own.saved_seq, GoTime(own.saved_ns));
         }
+        listed.missing = progress.missing.map_or(0, u64::from);
         listed.inherited = progress.is_inherited;
         listed.read_only = self.tier.options().read_only;
         Ok(listed)

@@ -382,6 +382,8 @@ go_struct! {
         tier: String => "tier", omit;
         /// After a restore: whether the stream was complete before.
         existed: bool => "existed", omit;
+        /// After a restore: the number of saved messages that the stream lacks, since they were dropped as lost.
+        missing: u64 => "missing", omit;
         /// After a restore: [`TierStatus::inherited`].
         inherited: bool => "inherited", omit;
         /// After a restore: whether the tier is read-only here, so that the stream does not follow its later saves.

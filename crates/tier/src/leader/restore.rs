@@ -70,10 +70,11 @@ pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: b
     if stored_last != last {
         return Err(Error::Interrupted);
     }
-    let missing = if gives_up {
+    let absent = count_absent(&content, &runs, stored);
+    let missing = if gives_up || may_lack_erased(&content.manifest) {
         0
     } else {
-        count_missing(&content, &runs, stored)
+        absent
     };
     host.shared().0.lock().lost = missing;
     if missing > 0 {
@@ -81,21 +82,19 @@ pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: b
             "{missing} saved messages are in none of the stream's objects. Drop the lost messages to go on without them"
         )));
     }
+    host.shared().0.lock().unrestored = if gives_up { absent } else { 0 };
     complete(host, content.state).await
 }
 
-/// The number of messages in `runs` that a stream with `stored` messages lacks, although they were saved. A message that was
-/// erased while the head was written is live in it, and in no piece.
-fn count_missing(content: &Content, runs: &[Range<Seq>], stored: u64) -> u64 {
-    let manifest = &content.manifest;
-    let may_lack_erased =
-        manifest.pieces.iter().any(|piece| piece.erased_at > 0) || manifest.tail_erased_at > 0;
+/// The number of messages in `runs` that a stream with `stored` messages lacks, although they were saved.
+fn count_absent(content: &Content, runs: &[Range<Seq>], stored: u64) -> u64 {
     let expected = count_within(runs, &(Seq::ZERO..Seq::LIMIT.next())).saturating_sub(content.state.damaged);
-    if may_lack_erased {
-        0
-    } else {
-        expected.saturating_sub(stored)
-    }
+    expected.saturating_sub(stored)
+}
+
+/// A message that was erased while the head was written is live in it, and in no piece.
+fn may_lack_erased(manifest: &Manifest) -> bool {
+    manifest.pieces.iter().any(|piece| piece.erased_at > 0) || manifest.tail_erased_at > 0
 }
 
 /// Waits until nothing is in flight. Returns the last sequence, the manifest, and the number of messages.

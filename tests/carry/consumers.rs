@@ -146,7 +146,7 @@ pub(crate) async fn compare([twin, own]: &[Api; 2], streams: &[Stream], plan: &P
             .rsplit_once(&announcement)
             .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
         // nats-server does not store which messages were the last when such a consumer was created.
-        let forgets = config["deliver_policy"] == "last_per_subject" && !plan.carries_whole_consumers();
+        let forgets = config["deliver_policy"] == "last_per_subject" && !plan.is_native();
         let may_repeat = forgets || plan.has_only_ack_floors() || repeated.len() <= announced.unwrap_or(0);
         if missing.is_empty() && may_repeat {
             return Outcome::Ok(());

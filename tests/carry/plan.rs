@@ -153,11 +153,6 @@ impl Plan {
     pub(crate) fn carries_sources(&self) -> bool {
         (self.way, self.new.program) != (Way::Backup, NatsServer)
     }
-
-    /// Whether consumers move with all that they know, and not only with their positions.
-    pub(crate) fn carries_whole_consumers(&self) -> bool {
-        self.is_native() && self.way != Way::Migrate
-    }
 }
 
 impl fmt::Display for Plan {

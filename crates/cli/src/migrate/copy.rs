@@ -16,7 +16,6 @@ use super::tally::Tally;
 use super::transfer::{Pass, Transfer};
 use super::writer::Writer;
 use crate::session::{is_api_error, sleep};
-use crate::stream::snapshot::SavedConsumers;
 use crate::view::human::plural;
 use crate::view::output::log;
 
@@ -161,9 +160,12 @@ impl StreamCopy {
             let infos = consumers::list(&sides.old, name).await?;
             let states = match pass {
                 Pass::Final => acks::states(&sides.old, &known.info, &infos).await?,
-                _ => SavedConsumers::new(),
+                _ => acks::Snapshot::default(),
             };
-            positions = Some((consumers::positions(&known.info, &infos, &states), infos));
+            positions = Some((
+                consumers::moves_of(&sides.old, &known.info, &infos, states)?,
+                infos,
+            ));
         }
         let Some(original) = Original::get(&sides.old, name).await? else {
             return Ok(());
@@ -188,16 +190,15 @@ impl StreamCopy {
             transfer.copy_saved_state().await?;
         }
         let count = |state: &StreamState| state.consumer_count;
-        if let Some((positions, infos)) = positions {
+        if let Some((moves, infos)) = positions {
             self.consumers.define(&sides.new, name, &infos).await?;
-            self.positions = positions
-                .iter()
-                .map(|(at, given)| (at.consumer.clone(), *given))
-                .collect();
-            transfer
-                .writer
-                .move_consumers(positions.into_iter().map(|(at, _)| at).collect())
-                .await?;
+            // A replacement that fails halfway leaves the copy without the consumer.
+            let defined = std::mem::take(&mut self.consumers);
+            transfer.writer.move_consumers(moves.positions).await?;
+            for (consumer, entry) in &moves.entries {
+                transfer.writer.replace_consumer(consumer, entry).await?;
+            }
+            (self.consumers, self.positions) = (defined, moves.given);
         } else if self.copied.as_ref().map(count) != Some(count(&original.info.state)) {
             let infos = consumers::list(&sides.old, name).await?;
             self.consumers.define(&sides.new, name, &infos).await?;

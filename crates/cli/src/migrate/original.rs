@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use natterjack_jsapi::extensions::incoming::INCOMING;
+use natterjack_jsapi::extensions::incoming::{CLOSED, CLOSED_PREFIX, INCOMING};
 use natterjack_jsapi::extensions::tier::RESTORING;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamSource};
 use natterjack_jsapi::{errors, versioning};
@@ -16,11 +16,8 @@ use serde_json::{Map, Value, json};
 use super::origins::source_info;
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, decode, found, retry};
 use crate::session::is_api_error;
-use crate::stream::unused::CLOSED_PREFIX;
 use crate::typed::from_value;
 
-/// Metadata key of a closed stream, with the fields that closing has replaced.
-const CLOSED: &str = "natterjack.closed";
 /// Metadata key of a closed stream, with its last sequence just before. Natterjack refuses unknown keys with its name.
 const CLOSED_AT: &str = "migrate.closed_at";
 

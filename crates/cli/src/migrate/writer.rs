@@ -113,10 +113,31 @@ impl<'a> Writer<'a> {
 
     /// Gives the copy the saved state of its original, which must end at the same sequence.
     pub(super) async fn adopt(&mut self, state: &[u8]) -> anyhow::Result<()> {
-        let mut offset = 0;
-        for part in state.chunks(self.room() / 4 * 3).chain([&[][..]]) {
-            self.send(|fill| (fill.is_state, fill.offset, fill.part.0) = (true, offset, part.to_vec()))
-                .await?;
+        self.send_parts(state, |fill| fill.is_state = true).await
+    }
+
+    /// Gives the consumer `name` the state in its original's `entry`.
+    pub(super) async fn replace_consumer(&mut self, name: &str, entry: &[u8]) -> anyhow::Result<()> {
+        self.send_parts(entry, |fill| name.clone_into(&mut fill.consumer))
+            .await
+    }
+
+    /// Sends `bytes` in parts, and then a request without one. `describe` says in each what they are.
+    async fn send_parts(&mut self, bytes: &[u8], describe: impl Fn(&mut Fill)) -> anyhow::Result<()> {
+        let mut empty = Fill::default();
+        describe(&mut empty);
+        let (mut offset, room) = (
+            0,
+            self.room()
+                .saturating_sub(text_size(&empty.consumer))
+                .max(OVERHEAD_BYTES),
+        );
+        for part in bytes.chunks(room / 4 * 3).chain([&[][..]]) {
+            self.send(|fill| {
+                describe(fill);
+                (fill.offset, fill.part.0) = (offset, part.to_vec());
+            })
+            .await?;
             offset += part.len() as u64;
         }
         Ok(())

@@ -124,6 +124,8 @@ pub(crate) struct Contents<R: Read> {
     /// The last sequence, and the saved state that Natterjack adds.
     pub(crate) state: Option<(u64, Vec<u8>)>,
     pub(crate) consumers: SavedConsumers,
+    /// The consumers as the archive has them, by name.
+    pub(crate) entries: BTreeMap<String, Vec<u8>>,
     /// `None` for the tar file of nats-server before 2.15, whose messages are not read.
     pub(crate) messages: Option<Messages<R>>,
 }
@@ -152,10 +154,12 @@ impl<R: Read> Contents<R> {
             return Ok(Self {
                 state: None,
                 consumers,
+                entries: BTreeMap::new(),
                 messages: None,
             });
         }
         let (mut rest, mut consumers, mut state) = (Unpacker::new(from), BTreeMap::new(), None);
+        let mut entries = BTreeMap::new();
         let first = loop {
             match rest.next_entry()? {
                 Some(entry) if entry.seq == 0 && entry.name == STATE.as_bytes() => {
@@ -167,6 +171,7 @@ impl<R: Read> Contents<R> {
                         let state = parse_state(&saved["state"]);
                         let state = state.with_context(|| format!("consumer {name} has no valid state"))?;
                         consumers.insert(name.to_owned(), (lenient(&saved["config"]), state));
+                        entries.insert(name.to_owned(), entry.payload);
                     }
                 }
                 first => break first,
@@ -176,6 +181,7 @@ impl<R: Read> Contents<R> {
         Ok(Self {
             state,
             consumers,
+            entries,
             messages,
         })
     }

@@ -1,6 +1,7 @@
 //! Deletes a stream that has never had a message, so that a restore can take its place. Applications declare their streams as
 //! soon as they connect.
 
+use natterjack_jsapi::extensions::incoming::CLOSED_PREFIX;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
@@ -8,9 +9,6 @@ use super::info;
 use crate::session::Session;
 use crate::typed::lenient;
 use crate::view::output::log;
-
-/// Precedes its name in the only subject of a stream that is closed to publishers.
-pub(crate) const CLOSED_PREFIX: &str = "_NATTERJACK.CLOSED.";
 
 pub(super) fn is_unused(info: &Value) -> bool {
     let StreamInfo { config, state, .. } = lenient(info);

@@ -2,6 +2,7 @@
 
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy};
+use natterjack_jsapi::extensions::incoming::is_closed;
 use natterjack_jsapi::extensions::reads::ReadMode;
 use natterjack_jsapi::stream::{Retention, Storage};
 use natterjack_jsapi::{ApiError, errors, headers};
@@ -222,8 +223,18 @@ impl StreamGroup {
         self.log_due_readers(now);
         self.stream.dedup.expire(now.wall_ns);
         self.expire_batches(now, fx);
-        self.fire_schedules(now);
-        self.expire_messages(now);
+        if !is_closed(&self.stream.config) {
+            self.fire_schedules(now);
+        }
+        if self.may_expire() {
+            self.expire_messages(now);
+        }
+    }
+
+    /// One removal of expired messages is in flight at a time, and a closed stream writes no delete markers.
+    fn may_expire(&self) -> bool {
+        let config = &self.stream.config;
+        !self.stream.expiring && (config.subject_delete_marker_ttl.0 <= 0 || !is_closed(config))
     }
 
     /// Publishes the messages of due schedules.
@@ -242,9 +253,6 @@ impl StreamGroup {
 
     /// Proposes the removal of expired messages, and writes delete markers if they are configured.
     fn expire_messages(&mut self, now: Now) {
-        if self.stream.expiring {
-            return;
-        }
         let due = self.take_expired(now, self.expire_max);
         if due.is_empty() {
             return;
@@ -289,12 +297,13 @@ impl StreamGroup {
                 .chain(expiry.flatten())
                 .min();
         }
-        let expiry = if self.stream.expiring {
-            None
-        } else {
-            self.expiry_deadline_ns(now)
-        };
-        let scheduled = self.stream.schedules.next_ns().map(|at| now.mono_at(at));
+        let expiry = self.may_expire().then(|| self.expiry_deadline_ns(now)).flatten();
+        let scheduled = self
+            .stream
+            .schedules
+            .next_ns()
+            .filter(|_| !is_closed(&self.stream.config));
+        let scheduled = scheduled.map(|at| now.mono_at(at));
         // Changes that become due while an entry is in flight go into the next entry.
         let is_idle = self.in_flight.is_empty();
         let changes = self.changes_due.filter(|_| is_idle);

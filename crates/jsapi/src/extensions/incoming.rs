@@ -16,6 +16,10 @@ pub const FILL: &str = "STREAM.FILL";
 pub const INCOMING: &str = "natterjack.incoming";
 /// Metadata key with the last sequence that the original has copied from each of its sources, separated by commas.
 pub const SOURCE_POSITIONS: &str = "natterjack.source_positions";
+/// Metadata key of an original that a cutover has closed, with the fields that closing has replaced.
+pub const CLOSED: &str = "natterjack.closed";
+/// Precedes its name in the only subject of a stream that is closed to publishers.
+pub const CLOSED_PREFIX: &str = "_NATTERJACK.CLOSED.";
 
 /// Maximum number of messages, of removals, of positions and of their pending messages in one [`Fill`].
 pub const ENTRIES_MAX: usize = 1024;
@@ -26,6 +30,13 @@ pub const DIGEST_BYTES_MAX: usize = 1024 * 1024;
 #[must_use]
 pub fn is_incoming(config: &StreamConfig) -> bool {
     config.metadata.contains_key(INCOMING)
+}
+
+/// Whether `config` is that of a closed original. It writes no scheduled messages or delete markers, since its copy does.
+#[must_use]
+pub fn is_closed(config: &StreamConfig) -> bool {
+    matches!(&config.subjects[..], [only] if only.starts_with(CLOSED_PREFIX))
+        && config.metadata.contains_key(CLOSED)
 }
 
 /// The creation time of an incoming stream's original.
@@ -142,6 +153,9 @@ go_struct! {
         /// Whether the parts are the saved state in a snapshot of the original, which ends at `after`. A request without
         /// a part adopts it. Nothing else is done.
         is_state: bool => "state", omit;
+        /// The consumer whose entry in a snapshot of the original the parts are. A request without a part gives it that
+        /// state. Nothing else is done.
+        consumer: String => "consumer", omit;
         /// Moves these consumers. Nothing else is done.
         positions: Vec<ConsumerPosition> => "positions", omit;
         /// Appends these messages.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::incoming::{INCOMING, SOURCE_POSITIONS};
+use super::incoming::{CLOSED, INCOMING, SOURCE_POSITIONS};
 use super::reads::{READS, ReadMode};
 use super::tier::{LOCAL_AGE, LOCAL_BYTES, RESTORING, TIER, TierSettings};
 use super::{
@@ -15,7 +15,7 @@ use super::{
 pub type Metadata = BTreeMap<String, String>;
 
 /// Keys that mark a stream during a move or a restore. They are no settings: an update that omits one removes it.
-const STREAM_MARKERS: [&str; 4] = [INCOMING, SOURCE_POSITIONS, RESTORING, "natterjack.closed"];
+const STREAM_MARKERS: [&str; 4] = [INCOMING, SOURCE_POSITIONS, RESTORING, CLOSED];
 /// The settings of a stream.
 const STREAM_KEYS: [&str; 4] = [TIER, LOCAL_AGE, LOCAL_BYTES, READS];
 /// The settings of a consumer, and its owner.

@@ -1,6 +1,6 @@
 //! Commands that are run after the old side was lost or reopened, or after applications have used the new one.
 
-use natterjack_tests::{Outcome, Server, patient, run_within};
+use natterjack_tests::{Outcome, Server, eventually, patient, run_within};
 use serde_json::json;
 
 use super::{LIMIT, ask, create, create_consumer, end, info, migrate, publish_all, sides, start, work};
@@ -114,8 +114,57 @@ fn messages_that_wait_for_their_key_are_not_skipped() -> Outcome {
         // The second message is passed while the first is out, and stays undelivered after its ack.
         assert_eq!(work(&old, ("S", "w"), 2, |_| true).await?, [1, 3]);
         let said = migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
-        assert!(said.contains("Consumer w of S gets up to"), "{said}");
-        assert_eq!(work(&new, ("S", "w"), 1, |_| true).await?, [2]);
+        assert!(!said.contains("gets up to"), "{said}");
+        publish_all(&new.client().await?, ["b".into()]).await?;
+        assert_eq!(work(&new, ("S", "w"), 2, |_| true).await?, [2, 4]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_blocked_key_stays_blocked() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, mut new) = sides(None, "").await?;
+        let client = old.client().await?;
+        create(&client, json!({"name": "S", "subjects": ["a", "b"]})).await?;
+        create(&client, json!({"name": "DEAD"})).await?;
+        let metadata = json!({"natterjack.order_by": "subject", "natterjack.dead_letter": "DEAD",
+            "natterjack.on_dead_letter": "block"});
+        create_consumer(&client, "S", "w", json!({"metadata": metadata})).await?;
+        publish_all(&client, ["a".into()]).await?;
+        let consumer = old.jetstream().await?.get_consumer_from_stream("w", "S").await?;
+        patient::acknowledge(&client, &patient::take(&consumer, 1).await?[0], "+TERM").await?;
+        eventually("the dead letter", LIMIT, || async {
+            Ok((info(&client, "DEAD").await?["state"]["messages"] == 1).then_some(()))
+        })
+        .await?;
+        migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        new.kill().await?;
+        new.restart().await?;
+        let client = new.client().await?;
+        for subject in ["a", "b"] {
+            publish_all(&client, [subject.into()]).await?;
+        }
+        assert_eq!(work(&new, ("S", "w"), 1, |_| true).await?, [3]);
+        assert_eq!(info(&client, "DEAD").await?["state"]["messages"], 1);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_consumer_of_the_last_messages_gets_no_earlier_ones() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let client = old.client().await?;
+        create(&client, json!({"name": "S", "subjects": ["a", "b"]})).await?;
+        for subject in ["a", "a", "b", "b", "b"] {
+            publish_all(&client, [subject.into()]).await?;
+        }
+        let config = json!({"deliver_policy": "last_per_subject", "filter_subject": ">", "ack_wait": 600_000_000_000_u64});
+        create_consumer(&client, "S", "w", config).await?;
+        assert_eq!(work(&old, ("S", "w"), 1, |_| false).await?, [2]);
+        migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        assert_eq!(work(&new, ("S", "w"), 2, |_| true).await?, [2, 5]);
         Ok(())
     })
 }

@@ -1,11 +1,13 @@
 //! The acks above a consumer's floor. Its info does not have them, but a snapshot of its stream may.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use natterjack_formats::filestore::ConsumerState;
 use natterjack_jsapi::GoTime;
-use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo, DeliverPolicy};
+use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::extensions::incoming::{ConsumerPosition, PendingMessage};
 use natterjack_jsapi::stream::{Retention, Storage, StreamInfo};
 use serde_json::json;
@@ -29,15 +31,6 @@ pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) 
         .consumer_seq
         .saturating_sub(info.ack_floor.consumer_seq);
     let deliveries = if info.num_ack_pending == 0 { 0 } else { deliveries };
-    finished_among(deliveries, info, stream)
-}
-
-/// The same if it holds messages back. Its deliveries are then out of order, so any of them may lie above the floor.
-pub(in crate::migrate) fn above_held(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
-    finished_among(info.delivered.consumer_seq, info, stream)
-}
-
-fn finished_among(deliveries: u64, info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
     // A work queue has removed them.
     if info.config.ack_policy != AckPolicy::Explicit || stream.config.retention == Retention::WorkQueue {
         return 0;
@@ -51,9 +44,18 @@ fn finished_among(deliveries: u64, info: &ConsumerInfo, stream: &StreamInfo) -> 
         .saturating_sub(info.num_ack_pending.unsigned_abs())
 }
 
-/// Whether the consumer `info` may have passed messages that wait for their key. Its saved state then continues at the first of them.
-pub(in crate::migrate) fn may_hold_back(old: &Side, info: &ConsumerInfo) -> bool {
-    !old.is_nats_server && info.ack_floor.stream_seq < info.delivered.stream_seq
+/// Whether the consumer `info` can have more state than a position tells, such as blocked keys or the list of `last_per_subject`.
+/// It then moves with its whole entry in the snapshot, which costs a sync of its own.
+pub(super) fn moves_whole(old: &Side, info: &ConsumerInfo) -> bool {
+    let config = &info.config;
+    !old.is_nats_server
+        && (config.deliver_policy == DeliverPolicy::LastPerSubject
+            || !ConsumerSettings::effective(config).is_empty())
+}
+
+/// Whether only a snapshot tells where the consumer `info` can continue. Any with a gap may have passed messages that wait for their key.
+fn needs_snapshot(old: &Side, info: &ConsumerInfo) -> bool {
+    moves_whole(old, info) || !old.is_nats_server && info.ack_floor.stream_seq < info.delivered.stream_seq
 }
 
 /// Describes what the consumer `name` of `stream` gets again.
@@ -77,34 +79,47 @@ pub(in crate::migrate) fn are_in_snapshot(old: &Side, stream: &StreamInfo, info:
     stream.config.storage == Storage::File && !info.config.mem_storage && stream.state.bytes <= TAR_BYTES_MAX
 }
 
-/// Reads the consumer states from a snapshot of `stream`. Skips the download unless one of `infos` has acks above its floor, or
-/// may have messages that wait for their key.
+/// The consumers in a snapshot, by name.
+#[derive(Debug, Default)]
+pub(in crate::migrate) struct Snapshot {
+    pub(super) states: SavedConsumers,
+    pub(super) entries: BTreeMap<String, Vec<u8>>,
+}
+
+/// Reads the consumers from a snapshot of `stream`. Skips the download if their `infos` tell everything.
 pub(in crate::migrate) async fn states(
     old: &Side,
     stream: &StreamInfo,
     infos: &[ConsumerInfo],
-) -> anyhow::Result<SavedConsumers> {
+) -> anyhow::Result<Snapshot> {
     let is_wanted = |info| {
-        above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info) || may_hold_back(old, info)
+        above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info) || needs_snapshot(old, info)
     };
     if !infos.iter().any(is_wanted) {
-        return Ok(SavedConsumers::new());
+        return Ok(Snapshot::default());
     }
     let name = &stream.config.name;
     let read = async {
         let download = Download::start(&old.session, name, json!({})).await?;
-        download.read(|contents| Ok(contents.consumers)).await
+        download
+            .read(|contents| {
+                Ok(Snapshot {
+                    states: contents.consumers,
+                    entries: contents.entries,
+                })
+            })
+            .await
     };
     let states = timeout(SNAPSHOT_TIMEOUT, read)
         .await
         .unwrap_or_else(|late| Err(late.into()));
     match states {
         // Continuing after the floor loses nothing, and the cutover reports the repeats.
-        Err(error) if !infos.iter().any(|info| may_hold_back(old, info)) => {
+        Err(error) if !infos.iter().any(|info| needs_snapshot(old, info)) => {
             log(format_args!(
                 "The snapshot of {name} with its consumers' acks has failed: {error:#}"
             ));
-            Ok(SavedConsumers::new())
+            Ok(Snapshot::default())
         }
         states => states.with_context(|| format!("the snapshot of {name} with its consumers' acks")),
     }

@@ -13,7 +13,6 @@ use natterjack_jsapi::{Nanos, errors, json, versioning};
 use super::side::{REQUESTS_MAX, Side, Temporary, concurrently, found};
 use crate::input::values::now;
 use crate::jetstream::listing::Unavailable;
-use crate::stream::snapshot::SavedConsumers;
 use crate::typed::from_value;
 
 /// Whether a consumer moves. Applications use named consumers with a long inactive threshold like durable ones, whereas
@@ -72,35 +71,52 @@ pub(super) struct Given {
     pub(super) repeats: u64,
 }
 
-/// Where the consumers `infos` of `stream` continue: exactly where their `states` tell that, and otherwise by their infos.
-pub(super) fn positions(
+/// How the consumers of a copy get to where their originals are.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    pub(super) positions: Vec<ConsumerPosition>,
+    /// The names and snapshot entries of those that move whole.
+    pub(super) entries: Vec<(String, Vec<u8>)>,
+    pub(super) given: BTreeMap<String, Given>,
+}
+
+/// Where the consumers `infos` of `stream` continue: exactly where the `snapshot` tells that, and otherwise by their infos.
+pub(super) fn moves_of(
+    old: &Side,
     stream: &StreamInfo,
     infos: &[ConsumerInfo],
-    states: &SavedConsumers,
-) -> Vec<(ConsumerPosition, Given)> {
-    let place = |info: &ConsumerInfo| {
-        let repeats = acks::above_floor(info, stream);
-        let state = states.get(&info.name).map(|(_, state)| state);
-        let is_rewound = state.is_some_and(|state| {
-            state.delivered.consumer >= info.delivered.consumer_seq
-                && state.delivered.stream < info.delivered.stream_seq
-        });
-        let state = state.filter(|_| repeats > 0 || is_rewound);
-        if let Some(exact) = state.and_then(|state| acks::position(info, state, now())) {
-            let delivered = Some(exact.delivered);
-            let repeats = if is_rewound {
-                acks::above_held(info, stream)
-            } else {
-                0
-            };
-            return (exact, Given { delivered, repeats });
-        }
-        let at = position(info, stream.state.last_seq);
-        let delivered =
-            (!at.by_policy && at.rewind == 0 && info.delivered.stream_seq > 0).then_some(at.after);
-        (at, Given { delivered, repeats })
-    };
-    infos.iter().map(place).collect()
+    mut snapshot: acks::Snapshot,
+) -> anyhow::Result<Moves> {
+    let mut moves = Moves::default();
+    for info in infos {
+        let (name, repeats) = (&info.name, acks::above_floor(info, stream));
+        let state = snapshot.states.get(name).map(|(_, state)| state);
+        let exact = state.and_then(|state| acks::position(info, state, now()));
+        // The plain state of a consumer that holds messages back continues at the first of them.
+        let is_rewound = exact
+            .as_ref()
+            .is_some_and(|at| at.delivered < info.delivered.stream_seq);
+        let is_whole = acks::moves_whole(old, info) || is_rewound && !old.is_nats_server;
+        let (delivered, repeats) = match (exact, snapshot.entries.remove(name).filter(|_| is_whole)) {
+            (Some(exact), Some(entry)) => {
+                moves.entries.push((name.clone(), entry));
+                (Some(exact.delivered), 0)
+            }
+            (None, Some(_)) => {
+                return Err(Temporary(format!("the snapshot is behind consumer {name}")).into());
+            }
+            (Some(exact), None) if repeats > 0 || is_rewound => {
+                (Some(moves.positions.push_mut(exact).delivered), 0)
+            }
+            (_, None) => {
+                let at = moves.positions.push_mut(position(info, stream.state.last_seq));
+                let is_known = !at.by_policy && at.rewind == 0 && info.delivered.stream_seq > 0;
+                (is_known.then_some(at.after), repeats)
+            }
+        };
+        moves.given.insert(name.clone(), Given { delivered, repeats });
+    }
+    Ok(moves)
 }
 
 /// Where the consumer `info` continues in a stream that ended at `last_seq` before. An info does not tell which messages are

@@ -9,7 +9,6 @@ use anyhow::{Context as _, ensure};
 use natterjack_jsapi::account::{AccountInfo, Limits};
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::errors;
-use natterjack_jsapi::extensions::ORDER_BY;
 use natterjack_jsapi::extensions::incoming::{FILL, is_incoming};
 use natterjack_jsapi::stream::{Retention, Storage, StreamConfig, StreamInfo};
 use natterjack_subject::collides;
@@ -374,17 +373,11 @@ impl Findings {
             let note = "Before 2.11, consumers cannot be paused: what workers get on the old side after the cutover comes again";
             self.notes.insert(note.into());
         }
-        for info in infos {
-            let is_ordered = info
-                .config
-                .metadata
-                .get(ORDER_BY)
-                .is_some_and(|order| order != "none");
-            let count = match acks::are_in_snapshot(old, stream, info) {
-                true if is_ordered && acks::may_hold_back(old, info) => acks::above_held(info, stream),
-                true => 0,
-                false => acks::above_floor(info, stream),
-            };
+        for info in infos
+            .iter()
+            .filter(|info| !acks::are_in_snapshot(old, stream, info))
+        {
+            let count = acks::above_floor(info, stream);
             if count > 0 {
                 self.repeats
                     .push(acks::describe_repeats(&stream.config.name, &info.name, count));

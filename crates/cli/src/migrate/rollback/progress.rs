@@ -126,7 +126,15 @@ fn finished(original: &ConsumerInfo, copy: &ConsumerInfo) -> u64 {
         info.num_pending
             .saturating_add(info.num_ack_pending.unsigned_abs())
     };
-    let has_delivered = copy.delivered.consumer_seq > 0;
+    // A consumer that has moved whole goes on with the numbers of its original.
+    let counts = |info: &ConsumerInfo| {
+        (
+            info.delivered.consumer_seq,
+            info.delivered.stream_seq,
+            info.num_ack_pending,
+        )
+    };
+    let has_delivered = copy.delivered.consumer_seq > 0 && counts(copy) != counts(original);
     if has_delivered {
         open(original).saturating_sub(open(copy))
     } else {

@@ -315,7 +315,7 @@ fn decode_exact(mut bytes: &[u8]) -> Option<State> {
 /// The archive entry of a consumer, with a state that is in range.
 pub(crate) struct DecodedConsumer {
     pub(crate) config: ConsumerConfig,
-    state: State,
+    pub(super) state: State,
     /// `None` from nats-server, or an earlier version.
     start: Option<Start>,
 }
@@ -398,7 +398,17 @@ impl Consumers {
 
     /// Decodes a consumer from an archive entry. `last` is the stream's last sequence.
     pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
-        let DecodedConsumer { config, state, start } = DecodedConsumer::read(text)?;
+        Some(self.created_from_entry(name, DecodedConsumer::read(text)?, last, now))
+    }
+
+    pub(super) fn created_from_entry(
+        &mut self,
+        name: &str,
+        entry: DecodedConsumer,
+        last: u64,
+        now: Now,
+    ) -> Created {
+        let DecodedConsumer { config, state, start } = entry;
         let meta = ConsumerMeta {
             created: start.as_ref().map_or(GoTime(now.wall_ns), |start| start.created),
             name: name.to_owned(),
@@ -408,7 +418,7 @@ impl Consumers {
             || (LastPerSubject::default(), last),
             |start| (start.last_list, start.replay_end),
         );
-        Some(self.created_from_state(meta, state, &last_list, replay_end))
+        self.created_from_state(meta, state, &last_list, replay_end)
     }
 
     fn created_from_state(

@@ -1,15 +1,48 @@
-//! Gives a consumer of an incoming stream the unacknowledged messages of its original. These are ordinary changes in the
-//! log, as if the consumer had delivered them.
+//! Gives a consumer of an incoming stream the state of its original: the unacknowledged messages, as if it had delivered
+//! them, or all that the original's entry in a snapshot has.
 
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::extensions::incoming::ConsumerPosition;
 use natterjack_store::{MsgStore, Seq};
 
 use super::delta::Change;
+use super::import_export::DecodedConsumer;
 use crate::clock::Now;
-use crate::consumer::Consumers;
+use crate::consumer::machine::ack_wait_ns;
+use crate::consumer::{Consumers, Created};
+
+/// A redelivery that is due this much later than one ack wait from now stands for the delay of a NAK, nanoseconds.
+const DELAY_MIN_NS: u64 = 1_000_000_000;
 
 impl Consumers {
+    /// A replacement for consumer `id`, with its configuration and the state in the archive entry `text`.
+    pub(crate) fn with_archived_state(
+        &mut self,
+        id: u32,
+        text: &[u8],
+        last: u64,
+        now: Now,
+    ) -> Option<Created> {
+        let (mut entry, own) = (DecodedConsumer::read(text)?, self.get(id)?);
+        // The original is paused.
+        entry.config.clone_from(&own.config);
+        let (name, state) = (own.name.clone(), &mut entry.state);
+        let soon = now.wall_ns.unsigned_abs().saturating_add(DELAY_MIN_NS);
+        let delays = Vec::from_iter(
+            state
+                .pending
+                .iter()
+                .map(|pending| (pending.sseq, pending.delayed_until)),
+        );
+        for (sseq, until) in delays {
+            // Its worker loses its connection, so the message is due at once.
+            if until <= soon.saturating_add(ack_wait_ns(&own.config, state.count(sseq))) {
+                state.delay(sseq, 1);
+            }
+        }
+        Some(self.created_from_entry(&name, entry, last, now))
+    }
+
     /// Records the pending messages of `position` that the stream has, and passes over the others up to its `delivered`.
     pub(crate) fn adopt_pending(
         &mut self,

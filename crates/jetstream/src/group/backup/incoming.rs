@@ -114,7 +114,7 @@ impl StreamGroup {
         }
         check_bounds(&fill)?;
         let size_max = max_payload.saturating_add(ADDED_HEADER_BYTES);
-        let parts_max = if fill.is_state {
+        let parts_max = if fill.is_state || !fill.consumer.is_empty() {
             SAVED_STATE_BYTES_MAX
         } else {
             size_max
@@ -129,6 +129,9 @@ impl StreamGroup {
                 command,
                 has_more: false,
             });
+        }
+        if !fill.consumer.is_empty() {
+            return self.replace_consumer(&fill.consumer, &parts, now);
         }
         if let Some(first) = fill.messages.first_mut() {
             first.data.0.splice(..0, parts);
@@ -232,6 +235,19 @@ impl StreamGroup {
             });
         }
         (ranges, left == 0)
+    }
+
+    fn replace_consumer(&mut self, name: &str, entry: &[u8], now: Now) -> Result<FillWait, ApiError> {
+        let id = self.consumers.lookup(name).ok_or(errors::CONSUMER_NOT_FOUND)?;
+        let last = self.stream.overlay.last_seq.0;
+        let created = self.consumers.with_archived_state(id, entry, last, now);
+        let created =
+            created.ok_or_else(|| invalid(format_args!("the state of consumer {name:?} is invalid")))?;
+        self.propose(Command::ConsumerDelete { id }, None);
+        Ok(FillWait::Command {
+            command: Command::ConsumerCreate(Box::new(created)),
+            has_more: false,
+        })
     }
 
     fn move_consumers(&mut self, positions: &[ConsumerPosition], now: Now) -> Result<(), ApiError> {

@@ -2,7 +2,7 @@
 
 use natterjack_jsapi::consumer::DeliverPolicy;
 use natterjack_jsapi::extensions::incoming::{
-    ConsumerPosition, Digest, Fill, FillMessage, INCOMING, SOURCE_POSITIONS, Span,
+    CLOSED, CLOSED_PREFIX, ConsumerPosition, Digest, Fill, FillMessage, INCOMING, SOURCE_POSITIONS, Span,
 };
 use natterjack_jsapi::stream::{Republish, Retention, StreamConfig, StreamSource};
 use natterjack_jsapi::{ApiError, GoTime, Nanos};
@@ -253,6 +253,60 @@ fn a_saved_state_comes_in_parts_and_must_fit_the_messages() {
             .publish_with("s.a", "again", &[("Nats-Msg-Id", &id)])
             .contains("duplicate")
     );
+}
+
+#[test]
+fn a_consumer_takes_the_entry_of_its_original() {
+    let mut old = World::new(|_| {});
+    let id = old.consumer("c", |_| {});
+    for seq in 1..=3 {
+        old.publish("s.0", &seq.to_string());
+    }
+    assert_eq!(old.pull(id, "2"), ["1", "2"]);
+    let (_, entry) = old.group.consumers.stored(old.now).remove(0);
+    let mut world = World::new(incoming);
+    // The first message was removed after the entry was read.
+    world.append_all([2, 3]);
+    world.consumer("c", |_| {});
+    let mut replace = |name: &str, entry: &[u8]| {
+        world.fill(|fill| (fill.consumer, fill.part.0) = (name.into(), entry.to_vec()))?;
+        world.fill(|fill| (fill.consumer, fill.offset) = (name.into(), entry.len() as u64))
+    };
+    assert!(replace("c", b"{}").is_err() && replace("other", &entry).is_err());
+    replace("c", &entry).unwrap();
+    world.open();
+    world.advance(SECOND);
+    let id = world.group.consumers().lookup("c").unwrap();
+    assert_eq!(world.pull(id, "10"), ["2", "3"]);
+    assert_eq!(
+        world.group.consumer_info(id, world.now).unwrap().num_ack_pending,
+        2
+    );
+}
+
+#[test]
+fn a_closed_original_writes_nothing_until_it_is_opened_again() {
+    let mut world = World::new(|config| {
+        (config.allow_msg_schedules, config.allow_msg_ttl) = (true, true);
+        config.subject_delete_marker_ttl = Nanos::from_secs(5);
+    });
+    let schedule = [
+        ("Nats-Schedule", "@every 100s"),
+        ("Nats-Schedule-Target", "s.due"),
+    ];
+    world.publish_with("s.later", "x", &schedule);
+    world.publish_with("s.key", "x", &[("Nats-TTL", "5s")]);
+    let open = world.group.stream().config().clone();
+    let mut closed = open.clone();
+    closed.subjects = vec![format!("{CLOSED_PREFIX}S")];
+    closed.metadata.insert(CLOSED.into(), "{}".into());
+    world.command(Command::Config(Box::new(closed)));
+    world.advance(101 * SECOND);
+    assert_eq!(world.group.state().last_seq, 2);
+    assert_eq!(world.group.next_deadline_ns(world.now), None);
+    world.command(Command::Config(Box::new(open)));
+    world.advance(SECOND);
+    assert_eq!(world.group.state().last_seq, 4);
 }
 
 #[test]

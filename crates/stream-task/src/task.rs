@@ -33,7 +33,6 @@ use natterjack_jetstream::stream::config::check_texts;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_jsapi::extensions::worker;
-use natterjack_raft::member::ServerId;
 use natterjack_subject::effort;
 
 use self::consumer_creation::CreationQueue;
@@ -49,6 +48,7 @@ use self::pulls::Pulls;
 use self::reads::{Consistency, Read, Reads};
 use self::upkeep::{Upkeep, register_store_waker};
 use crate::inbox::{BufferedMessage, Inbox, Item, Message};
+use crate::requests::ReceivedValues;
 use crate::requests::Reply;
 use crate::{Host, Output as _, Tiering as _};
 
@@ -100,8 +100,8 @@ pub struct StreamTask<H: Host> {
     overflow: Overflow,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
-    /// The leader that is handing over and the overwritten values of its watchers, in case this server succeeds it.
-    pub(super) initial_values: (ServerId, Vec<u8>),
+    /// From the leader that is handing over, in case this server succeeds it.
+    pub(super) initial_values: ReceivedValues,
     /// The buffers of the last round, for reuse.
     spare: Inbox<H>,
     /// What has arrived while a checkpoint waited for the entries in flight.
@@ -147,7 +147,7 @@ impl<H: Host> StreamTask<H> {
             tiering: H::Tiering::default(),
             overflow: Overflow::default(),
             fast_batches: Vec::new(),
-            initial_values: (0, Vec::new()),
+            initial_values: ReceivedValues::default(),
             spare: Inbox::default(),
             postponed: VecDeque::new(),
             is_disconnected: false,

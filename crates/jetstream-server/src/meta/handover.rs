@@ -176,7 +176,7 @@ impl Handovers<'_> {
         let relay = OpenRelay::open(self.node, stream).await;
         let mut values = InitialValues::new(self, stream);
         let result = self
-            .transfer(stream, &member, successor, (peers, placement), &mut values)
+            .transfer(stream, &member, successor, peers, placement, &mut values)
             .await;
         if let Some(relay) = relay {
             relay.close().await;
@@ -191,7 +191,8 @@ impl Handovers<'_> {
         stream: &Arc<Stream>,
         member: &Member,
         successor: ServerId,
-        (peers, placement): (&[Peer], Option<&Placement>),
+        peers: &[Peer],
+        placement: Option<&Placement>,
         values: &mut InitialValues<'_>,
     ) -> Result<(), ApiError> {
         let (mut pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));

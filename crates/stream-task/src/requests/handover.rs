@@ -116,7 +116,7 @@ impl HandoverStep {
                 offset,
                 part,
                 reply,
-            } => reply.send(store_part(&mut task.initial_values, from, offset, part)),
+            } => reply.send(task.initial_values.store(from, offset, part)),
             Self::ConsumersAt(server, reply) => {
                 let remote = cx.group.consumers().served_remotely();
                 reply.send(remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect());
@@ -136,25 +136,30 @@ impl HandoverStep {
     }
 }
 
-/// Appends `part` to `received`, or starts anew at `offset` 0. Returns `false` if it does not follow, or is too much.
-fn store_part(
-    (sender, received): &mut (ServerId, Vec<u8>),
-    from: ServerId,
-    offset: usize,
-    part: Vec<u8>,
-) -> bool {
-    // The next leader may already be handing over in its turn.
-    if from != *sender && (offset > 0 || part.is_empty()) {
-        return false;
+/// The overwritten values of a leader's watchers, as far as they have arrived.
+#[derive(Default)]
+pub(crate) struct ReceivedValues {
+    sender: ServerId,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl ReceivedValues {
+    /// Appends `part`, or starts anew at `offset` 0. Returns `false` if it does not follow, or is too much.
+    fn store(&mut self, from: ServerId, offset: usize, part: Vec<u8>) -> bool {
+        // The next leader may already be handing over in its turn.
+        if from != self.sender && (offset > 0 || part.is_empty()) {
+            return false;
+        }
+        if offset == 0 {
+            (self.sender, self.bytes) = (from, Vec::new());
+        }
+        let fits =
+            offset == self.bytes.len() && offset.saturating_add(part.len()) <= INITIAL_VALUES_BYTES_MAX;
+        if fits {
+            self.bytes.extend(part);
+        }
+        fits
     }
-    if offset == 0 {
-        (*sender, *received) = (from, Vec::new());
-    }
-    let fits = offset == received.len() && offset.saturating_add(part.len()) <= INITIAL_VALUES_BYTES_MAX;
-    if fits {
-        received.extend(part);
-    }
-    fits
 }
 
 fn release<H: Host>(cx: &mut StreamContext<H>, earlier: &[u8]) {

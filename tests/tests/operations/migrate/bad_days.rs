@@ -96,6 +96,47 @@ fn a_rollback_names_all_work_on_the_new_side() -> Outcome {
 }
 
 #[test]
+fn a_rollback_skips_no_unfinished_message() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let (before, after) = (old.client().await?, new.client().await?);
+        for (name, config) in [
+            ("HELD", json!({"metadata": {"natterjack.order_by": "subject"}})),
+            ("SPENT", json!({"max_deliver": 1})),
+            ("NARROWED", json!({})),
+        ] {
+            let subjects = [format!("{name}.*")];
+            create(
+                &before,
+                json!({"name": name, "subjects": subjects, "retention": "workqueue"}),
+            )
+            .await?;
+            create_consumer(&before, name, "w", config).await?;
+            for key in ["a", "a", "b"] {
+                publish_all(&before, [format!("{name}.{key}")]).await?;
+            }
+        }
+        migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        assert_eq!(work(&new, ("HELD", "w"), 2, |_| true).await?, [1, 3]);
+        let consumer = new
+            .jetstream()
+            .await?
+            .get_consumer_from_stream("w", "SPENT")
+            .await?;
+        patient::acknowledge(&after, &patient::take(&consumer, 1).await?[0], "-NAK").await?;
+        assert_eq!(work(&new, ("SPENT", "w"), 2, |_| true).await?, [2, 3]);
+        create_consumer(&after, "NARROWED", "w", json!({"filter_subject": "NARROWED.b"})).await?;
+        assert_eq!(work(&new, ("NARROWED", "w"), 1, |_| true).await?, [3]);
+        let reasons = [
+            "w of HELD has finished",
+            "w of SPENT has finished",
+            "w of NARROWED has another filter",
+        ];
+        assert_refused(&old, &new, &["--rollback"], &reasons).await
+    })
+}
+
+#[test]
 fn messages_that_wait_for_their_key_are_not_skipped() -> Outcome {
     run_within(LIMIT, async {
         let (old, new) = sides(None, "").await?;

@@ -117,13 +117,8 @@ impl Reset<'_> {
         )
         .await?;
         // A reset leaves the finished jobs in the queue, where a later consumer would get them.
-        let config = &self.consumer.config;
-        let filters = match &config.filter_subjects[..] {
-            _ if !self.is_work_queue || next <= 1 => &[],
-            [] => std::slice::from_ref(&config.filter_subject),
-            several => several,
-        };
-        for filter in filters {
+        let filters = progress::filters(&self.consumer.config).into_iter();
+        for filter in filters.filter(|_| self.is_work_queue && next > 1) {
             let purged = send(
                 format!("STREAM.PURGE.{stream}"),
                 json!({"filter": filter, "seq": next}),

@@ -1,14 +1,16 @@
 //! What applications have done on the new side since the cutover, which the old side does not know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use natterjack_jsapi::consumer::{ConsumerInfo, DeliverPolicy};
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo, DeliverPolicy};
+use natterjack_jsapi::extensions::ConsumerSettings;
 use natterjack_jsapi::extensions::incoming::is_incoming;
-use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::stream::{Retention, StreamConfig, StreamState};
 
 use crate::migrate::consumers;
 use crate::migrate::generated::{published, writes_itself};
 use crate::migrate::original::{Original, stream_info};
+use crate::migrate::reader::next_message;
 use crate::migrate::side::Side;
 use crate::stream::restored::removes_messages;
 use crate::view::human::{self, plural};
@@ -59,13 +61,23 @@ pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> an
         let Some(copy) = copies.remove(&*info.name) else {
             continue;
         };
+        if copy.delivered.consumer_seq > 0 && selection(&copy.config) != selection(&info.config) {
+            let consumer = &info.name;
+            progress.losses.push(format!(
+                "consumer {consumer} of {name} has another filter or start on the new side, and has delivered messages"
+            ));
+            continue;
+        }
         let count @ 1.. = finished(&info, copy) else {
             continue;
         };
         // Each side has written messages of its own after that.
         let shared = original.closed_at.filter(|_| writes_itself(original.config()));
         let next = copy.delivered.stream_seq.saturating_add(1);
-        if can_follow(old, copy) && next - 1 <= shared.unwrap_or(original.info.state.last_seq) {
+        if can_follow(old, copy)
+            && next - 1 <= shared.unwrap_or(original.info.state.last_seq)
+            && !has_left_jobs(new, config, copy).await?
+        {
             progress.resets.push((info, next));
         } else {
             let (consumer, count) = (&info.name, plural(human::count(count.into()), "message"));
@@ -146,5 +158,36 @@ fn finished(original: &ConsumerInfo, copy: &ConsumerInfo) -> u64 {
 fn can_follow(old: &Side, copy: &ConsumerInfo) -> bool {
     use DeliverPolicy::{All, ByStartSequence, ByStartTime};
     let is_allowed = matches!(copy.config.deliver_policy, All | ByStartSequence | ByStartTime);
-    old.version() >= (2, 14) && is_allowed && copy.num_ack_pending == 0
+    // Messages that wait for their key, or have used up their attempts, are neither finished nor pending.
+    let is_settled = (copy.num_ack_pending, copy.num_redelivered) == (0, 0);
+    let is_ordered = ConsumerSettings::effective(&copy.config).order_by.is_some();
+    old.version() >= (2, 14) && is_allowed && is_settled && !is_ordered
+}
+
+/// What decides which messages a consumer gets.
+fn selection(config: &ConsumerConfig) -> impl PartialEq {
+    let start = (config.deliver_policy, config.opt_start_seq, config.opt_start_time);
+    (BTreeSet::from_iter(filters(config)), start)
+}
+
+/// The filters of a consumer, or `>`.
+pub(super) fn filters(config: &ConsumerConfig) -> Vec<&str> {
+    match (&config.filter_subjects[..], &*config.filter_subject) {
+        ([], "") => vec![">"],
+        ([], only) => vec![only],
+        (several, _) => several.iter().map(String::as_str).collect(),
+    }
+}
+
+/// Whether a work queue still has a job that the consumer `copy` has passed, and that a rollback would therefore remove.
+async fn has_left_jobs(new: &Side, stream: &StreamConfig, copy: &ConsumerInfo) -> anyhow::Result<bool> {
+    if stream.retention == Retention::WorkQueue {
+        for filter in filters(&copy.config) {
+            let first = next_message(new, &stream.name, 1, filter).await?;
+            if first.is_some_and(|first| first.seq <= copy.delivered.stream_seq) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }

@@ -41,13 +41,14 @@ impl Bucket {
             Self::S3(proxy, _) => proxy.set_mode(mode),
             Self::Folder(folder) => {
                 let away = folder.with_extension("away");
-                let (from, to) = if mode == ProxyMode::Forward {
-                    (&away, folder)
-                } else {
-                    (folder, &away)
-                };
-                // It may be there already.
-                drop(std::fs::rename(from, to));
+                if mode != ProxyMode::Forward {
+                    drop(std::fs::rename(folder, away));
+                } else if away.exists() {
+                    // Mounting a disk hides what a new server has written to its mount point.
+                    while std::fs::rename(&away, folder).is_err() {
+                        drop(std::fs::remove_dir_all(folder));
+                    }
+                }
             }
         }
     }

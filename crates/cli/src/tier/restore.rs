@@ -17,7 +17,7 @@ use crate::session::{NO_META_LEADER, NoJetStream, Session, is_api_error, parse_r
 use crate::typed::from_value;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
-use crate::view::{Cell, Table, human, outln};
+use crate::view::{Cell, Table, human};
 
 /// Time without an answer after which the request is repeated: at first, and at most.
 const REPEAT_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
@@ -92,9 +92,6 @@ fn confirm_limits(session: &Session, config: &Value) -> anyhow::Result<()> {
 }
 
 fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
-    if streams.is_empty() && !session.out.json {
-        return Ok(outln!(session, "No Restored Streams")?);
-    }
     let mut table = Table::new("Restored Streams", &[&super::COLUMNS[..], &["Result"]].concat());
     for saved in streams {
         let result = if saved.existed {
@@ -107,7 +104,8 @@ fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
     session.out.table(&table)?;
     if streams.iter().any(|saved| saved.inherited) {
         log(
-            "The objects with offloaded messages are kept, since the cluster that saved them may still read them. \
+            "Offloaded messages stay in the bucket, and are checked only when a consumer or a backup reads them. \
+             Their objects are kept, since the cluster that saved them may still read them. \
              Once it is gone for good, run this command with --take-over",
         );
     }
@@ -151,6 +149,11 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     if is_changed && restored.iter().any(|saved| saved.existed) {
         log("Streams that were already there keep their settings; `stream edit` changes them");
     }
+    ensure!(
+        restored.iter().any(|saved| !saved.existed || saved.saved_seq > 0),
+        "nothing was restored: the tier has no stream, or only empty ones that are here already. If you expected more, \
+         check its url, and that its disk is mounted"
+    );
     print(session, &restored)?;
     check_current(&restored, &streams)?;
     check_complete(&restored)

@@ -110,6 +110,15 @@ fn a_restore_without_lost_messages_says_what_it_lacks() {
 }
 
 #[test]
+fn a_restore_from_the_wrong_folder_fails() {
+    let bucket = tempfile::tempdir().unwrap();
+    let server = server(bucket.path());
+    ok(&server, "str add P --subjects p --defaults");
+    ok(&server, "tier save cold");
+    assert_has(&fails(&server, "tier restore cold"), &["nothing was restored"]);
+}
+
+#[test]
 fn a_save_names_the_streams_without_a_tier() {
     let bucket = tempfile::tempdir().unwrap();
     let server = server(bucket.path());

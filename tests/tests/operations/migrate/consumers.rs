@@ -117,6 +117,47 @@ fn a_cluster_tells_its_acks_or_the_repeats_are_announced() -> Outcome {
     })
 }
 
+/// No message is acknowledged: the first is delayed by an hour, and the second is on its last attempt.
+async fn attempts_move(program: Option<PathBuf>, metadata: Value) -> Outcome {
+    let (old, new) = sides(program, "").await?;
+    let client = old.client().await?;
+    create(&client, json!({"name": "S", "subjects": ["a", "b"]})).await?;
+    let config = json!({"ack_wait": 600_000_000_000_u64, "max_deliver": 3, "metadata": metadata});
+    create_consumer(&client, "S", "w", config).await?;
+    let consumer = old.jetstream().await?.get_consumer_from_stream("w", "S").await?;
+    for (subject, answers) in [
+        ("a", &[r#"-NAK {"delay":3600000000000}"#][..]),
+        ("b", &["-NAK", "-NAK", "+WPI"]),
+    ] {
+        publish_all(&client, [subject.into()]).await?;
+        for answer in answers {
+            patient::acknowledge(&client, &patient::take(&consumer, 1).await?[0], answer).await?;
+        }
+    }
+    migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+    let consumer = new.jetstream().await?.get_consumer_from_stream("w", "S").await?;
+    let taken = patient::take(&consumer, 1).await?;
+    assert_eq!(
+        (taken[0].info()?.stream_sequence, taken[0].info()?.delivered),
+        (2, 3)
+    );
+    Ok(())
+}
+
+#[test]
+fn delays_and_attempts_move() -> Outcome {
+    run_within(LIMIT, async {
+        attempts_move(None, json!({})).await?;
+        attempts_move(None, json!({"natterjack.order_by": "subject"})).await
+    })
+}
+
+#[test]
+#[ignore = "needs nats-server"]
+fn delays_and_attempts_move_from_nats_server() -> Outcome {
+    run_within(LIMIT, attempts_move(Some(nats_server()?), json!({})))
+}
+
 #[test]
 fn a_long_list_of_pending_messages_moves() -> Outcome {
     run_within(LIMIT, async {

@@ -31,6 +31,25 @@ pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) 
         .consumer_seq
         .saturating_sub(info.ack_floor.consumer_seq);
     let deliveries = if info.num_ack_pending == 0 { 0 } else { deliveries };
+    finished_among(deliveries, info, stream)
+}
+
+/// The same on nats-server, where a consumer that holds messages back continues at the first of them. Its deliveries are
+/// out of order, so any of them may lie above that.
+pub(in crate::migrate) fn above_held(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
+    match ConsumerSettings::effective(&info.config).order_by {
+        Some(_) => finished_among(info.delivered.consumer_seq, info, stream),
+        None => 0,
+    }
+}
+
+/// Whether the consumer `info` may have acks above its floor, delivery counts or delays. With a single attempt, a pending
+/// message comes again only from the floor.
+pub(super) fn has_details(info: &ConsumerInfo, stream: &StreamInfo) -> bool {
+    above_floor(info, stream) > 0 || info.num_ack_pending > 0 && info.config.max_deliver != 1
+}
+
+fn finished_among(deliveries: u64, info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
     // A work queue has removed them.
     if info.config.ack_policy != AckPolicy::Explicit || stream.config.retention == Retention::WorkQueue {
         return 0;
@@ -62,7 +81,7 @@ fn needs_snapshot(old: &Side, info: &ConsumerInfo) -> bool {
 pub(in crate::migrate) fn describe_repeats(stream: &str, name: &str, count: u64) -> String {
     let count = plural(human::count(count.into()), "acknowledged message");
     format!(
-        "Consumer {name} of {stream} gets up to {count} again, since the old side does not tell which they are"
+        "Consumer {name} of {stream} gets up to {count} again, since they cannot be told from the unfinished ones"
     )
 }
 
@@ -92,9 +111,8 @@ pub(in crate::migrate) async fn states(
     stream: &StreamInfo,
     infos: &[ConsumerInfo],
 ) -> anyhow::Result<Snapshot> {
-    let is_wanted = |info| {
-        above_floor(info, stream) > 0 && are_in_snapshot(old, stream, info) || needs_snapshot(old, info)
-    };
+    let is_wanted =
+        |info| has_details(info, stream) && are_in_snapshot(old, stream, info) || needs_snapshot(old, info);
     if !infos.iter().any(is_wanted) {
         return Ok(Snapshot::default());
     }
@@ -146,6 +164,10 @@ pub(in crate::migrate) fn position(
                 .map_or(1, |again| again.saturating_add(1));
             // The others are due at once, since their workers lose their connection.
             let is_delayed = delivery.ts_ns > now.0.saturating_add(DELAY_MIN_NS);
+            if let (Ok(attempts @ 2..), false) = (u64::try_from(info.config.max_deliver), is_delayed) {
+                // The move has interrupted this attempt, so it must not be the last.
+                message.deliveries = message.deliveries.min(attempts - 1);
+            }
             message.time = GoTime(if is_delayed { delivery.ts_ns } else { 1 });
             message
         });

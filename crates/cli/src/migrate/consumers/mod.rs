@@ -105,7 +105,7 @@ pub(super) fn moves_of(
             (None, Some(_)) => {
                 return Err(Temporary(format!("the snapshot is behind consumer {name}")).into());
             }
-            (Some(exact), None) if repeats > 0 || is_rewound => {
+            (Some(exact), None) if acks::has_details(info, stream) || is_rewound => {
                 (Some(moves.positions.push_mut(exact).delivered), 0)
             }
             (_, None) => {

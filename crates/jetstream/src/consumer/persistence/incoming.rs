@@ -35,9 +35,17 @@ impl Consumers {
                 .map(|pending| (pending.sseq, pending.delayed_until)),
         );
         for (sseq, until) in delays {
-            // Its worker loses its connection, so the message is due at once.
-            if until <= soon.saturating_add(ack_wait_ns(&own.config, state.count(sseq))) {
-                state.delay(sseq, 1);
+            let count = state.count(sseq);
+            let attempts = u64::try_from(own.config.max_deliver)
+                .ok()
+                .filter(|attempts| *attempts > 0);
+            if attempts == Some(1) || until > soon.saturating_add(ack_wait_ns(&own.config, count)) {
+                continue;
+            }
+            // Its worker loses its connection, so the message is due at once, and that attempt must not be the last.
+            state.delay(sseq, 1);
+            if let Some(attempts) = attempts.filter(|attempts| count >= *attempts) {
+                state.redelivered.insert(sseq, attempts.saturating_sub(1));
             }
         }
         Some(self.created_from_entry(&name, entry, last, now))

@@ -103,8 +103,20 @@ impl Backup {
 
     /// Begins the restore, and returns the subject for the archive.
     async fn begin(&self, session: &Session) -> anyhow::Result<String> {
+        let mut request = self.request.clone();
+        if spans_gap(&lenient(&request["state"])) && is_nats_server(session).await? {
+            bail!(
+                "stream {} has messages before a gap in its sequences, on which nats-server hangs. Purge them and back it up \
+                 again, or close the gap with `backup edit --renumber`",
+                self.name
+            );
+        }
+        // nats-server refuses the field, and Natterjack reads the gaps from the archive.
+        if let Some(lost) = request.pointer_mut("/state/lost").and_then(Value::as_object_mut) {
+            lost.shift_remove("gaps");
+        }
         let response = session
-            .api(&format!("STREAM.RESTORE.{}", self.name), &self.request)
+            .api(&format!("STREAM.RESTORE.{}", self.name), &request)
             .await?;
         let subject = response["deliver_subject"].as_str();
         Ok(subject
@@ -173,6 +185,12 @@ impl Backup {
         }
         bail!("the server stopped responding")
     }
+}
+
+/// Whether a stream has messages before a gap, or before its origin's. nats-server counts through the sequences between two
+/// messages, for example when one is acknowledged, and never ends with that many.
+pub(crate) const fn spans_gap(state: &StreamState) -> bool {
+    state.messages > 0 && state.num_deleted > 1 << 40
 }
 
 /// Changes with each reconnect. A response is not sent again after one.

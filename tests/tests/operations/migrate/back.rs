@@ -81,3 +81,55 @@ fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "needs nats-server"]
+fn a_stream_moves_to_nats_server_once_no_message_precedes_its_gap() -> Outcome {
+    run_within(LIMIT, async {
+        let bucket = tempfile::tempdir()?;
+        let config = format!(
+            r#"jetstream {{ tiers {{ cold {{ url: "file://{}" }} }} }}"#,
+            bucket.path().display()
+        );
+        let lost = Server::with_config(&config).await?;
+        let (client, tier) = (lost.client().await?, json!({"tier": "cold"}));
+        create(
+            &client,
+            json!({"name": "S", "subjects": ["a", "b"], "metadata": {"natterjack.tier": "cold"}}),
+        )
+        .await?;
+        for subject in ["a", "a", "b"] {
+            publish_all(&client, [subject.into()]).await?;
+        }
+        ask(&client, "TIER.SAVE", &tier).await?;
+        drop(lost);
+        let (old, new) = (
+            Server::with_config(&config).await?,
+            Server::launch(of_nats_server()?).await?,
+        );
+        let client = old.client().await?;
+        ask(&client, "TIER.RESTORE", &tier).await?;
+        for subject in ["a", "a", "b"] {
+            publish_all(&client, [subject.into()]).await?;
+        }
+        let refused = migrate(old.url(), new.url(), &["--cutover", "-f"]).await;
+        let said = refused.err().ok_or("the gap has moved")?.to_string();
+        assert!(said.contains("purge the messages of S before the gap"), "{said}");
+        ask(&client, "STREAM.PURGE.S", &json!({"keep": 3})).await?;
+        let first = info(&client, "S").await?["state"]["first_seq"]
+            .as_u64()
+            .ok_or("no sequence")?;
+        create_consumer(
+            &client,
+            "S",
+            "w",
+            json!({"metadata": {"natterjack.order_by": "subject"}}),
+        )
+        .await?;
+        assert_eq!(work(&old, ("S", "w"), 2, |_| true).await?, [first, first + 2]);
+        let said = migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        assert!(said.contains("Consumer w of S gets up to"), "{said}");
+        assert_eq!(work(&new, ("S", "w"), 2, |_| true).await?, [first + 1, first + 2]);
+        Ok(())
+    })
+}

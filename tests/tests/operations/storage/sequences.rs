@@ -96,7 +96,7 @@ async fn a_lost_journal_end_leaves_a_gap_that_consumers_mirrors_and_backups_cros
     let exported = server.dir().join("exported");
     let done = super::moving::carry("export", &server.dir().join("store"), &exported).await;
     let said = done.err().ok_or("the export reports success")?.to_string();
-    assert_eq!(said.matches("do not start it before").count(), 1, "{said}");
+    assert_eq!(said.matches("has a gap after message 1,").count(), 2, "{said}");
     assert_eq!(files(&exported.join("jetstream/$G/streams/S/msgs"))?.len(), 2);
     server.restart().await?;
     let client = server.client().await?;

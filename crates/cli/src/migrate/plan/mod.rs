@@ -15,11 +15,13 @@ use natterjack_subject::collides;
 
 use super::account::Account;
 use super::consumers::{self, acks, pause};
+use super::copy::Sides;
 use super::cutover::backups::estimate;
 use super::original::{Original, Originals, stream_info};
 use super::origins::origins;
 use super::side::{REQUESTS_MAX, Side, concurrently, found, retry};
 use crate::session::Session;
+use crate::stream::restore::spans_gap;
 use crate::stream::restored::removes_messages;
 use crate::view::human::{self, first_few, plural};
 use crate::view::output::log;
@@ -130,7 +132,7 @@ async fn check_account(session: &Session, account: &Account) -> anyhow::Result<F
     }
     for (original, infos) in originals.values().zip(moving.values()) {
         findings.check_stream(original.config(), new, &originals);
-        findings.check_acks(old, &original.info, infos);
+        findings.check_acks(&account.sides, &original.info, infos);
     }
     let names = old.stream_names().await?;
     for name in account.excluded.iter().filter(|name| names.contains(name)) {
@@ -357,6 +359,12 @@ impl Findings {
                     "nats-server ignores these settings of {name} or its consumers: {keys}"
                 ));
             }
+            if spans_gap(&original.info.state) {
+                self.needs.insert(format!(
+                    "purge the messages of {} before the gap in its sequences, on which nats-server hangs, or --exclude it",
+                    original.name()
+                ));
+            }
             if !original.config().sources.is_empty() && removes_messages(original.config()) {
                 self.notes.insert(format!(
                     "Stream {} continues after the last copies that it still has, so let its workers finish. Its sources get an opt_start_seq",
@@ -368,16 +376,18 @@ impl Findings {
     }
 
     /// Finds the consumers that would get finished messages again.
-    fn check_acks(&mut self, old: &Side, stream: &StreamInfo, infos: &[ConsumerInfo]) {
+    fn check_acks(&mut self, sides: &Sides, stream: &StreamInfo, infos: &[ConsumerInfo]) {
+        let old = &sides.old;
         if !infos.is_empty() && !pause::is_possible(old) {
             let note = "Before 2.11, consumers cannot be paused: what workers get on the old side after the cutover comes again";
             self.notes.insert(note.into());
         }
-        for info in infos
-            .iter()
-            .filter(|info| !acks::are_in_snapshot(old, stream, info))
-        {
-            let count = acks::above_floor(info, stream);
+        for info in infos {
+            let count = match acks::are_in_snapshot(old, stream, info) {
+                true if sides.new.is_nats_server => acks::above_held(info, stream),
+                true => 0,
+                false => acks::above_floor(info, stream),
+            };
             if count > 0 {
                 self.repeats
                     .push(acks::describe_repeats(&stream.config.name, &info.name, count));

@@ -13,8 +13,6 @@ use natterjack_formats::filestore::{BlockWriter, Checksums, Message};
 use natterjack_jetstream_server::JetStream;
 use natterjack_jetstream_server::migration::{StoredStream, imported};
 use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;
-use natterjack_jsapi::GoTime;
-use natterjack_net::clock;
 use natterjack_net::platform::platform;
 use natterjack_text::{plural, thousands};
 use tokio::task::spawn_blocking;
@@ -29,9 +27,9 @@ const BLOCK_BYTES_MIN: usize = 32_000;
 const BLOCK_BYTES_MAX: usize = 8 << 20;
 /// Most sequences that are skipped within a block. nats-server lists each of them when it starts, but none between blocks.
 const BLOCK_SKIP_MAX: u64 = 1 << 20;
-/// Most skipped sequences that nats-server can count through. When it starts, it loads each sequence from the first message
-/// of the duplicate window on.
-const WINDOW_SKIP_MAX: u64 = 1 << 28;
+/// Most skipped sequences that nats-server can count through. It does that at its start, from the first message of the duplicate
+/// window on, and between two pending messages when one is acknowledged.
+const SKIP_MAX: u64 = 1 << 28;
 
 pub(super) async fn run(args: &Args, options: Options) -> Result<Report, MigrateError> {
     let from = store_dir(&args.from);
@@ -234,25 +232,23 @@ fn stream_path(root: &Path, account: &str, stream: &str) -> std::path::PathBuf {
 struct WriteSummary {
     messages: u64,
     damage: Vec<String>,
-    /// Sequence and time stamp of the last message.
-    last: Option<(u64, i64)>,
-    /// Time stamp of the last message that more than [`WINDOW_SKIP_MAX`] skipped sequences follow.
-    before_gap_ns: Option<i64>,
+    /// Sequence of the last message.
+    last: Option<u64>,
+    /// Sequence of the last message that more than [`SKIP_MAX`] skipped sequences follow.
+    before_gap: Option<u64>,
 }
 
 impl WriteSummary {
     /// Notes that the next record has the sequence `seq`.
     fn skip_to(&mut self, seq: u64) {
-        let before_gap = self
-            .last
-            .filter(|(last, _)| seq.saturating_sub(*last) > WINDOW_SKIP_MAX);
-        self.before_gap_ns = self.before_gap_ns.max(before_gap.map(|(_, ts_ns)| ts_ns));
+        let before_gap = self.last.filter(|last| seq.saturating_sub(*last) > SKIP_MAX);
+        self.before_gap = self.before_gap.max(before_gap);
     }
 
     fn add(&mut self, message: &Message<'_>) {
         self.skip_to(message.seq);
         self.messages += 1;
-        self.last = Some((message.seq, message.ts_ns));
+        self.last = Some(message.seq);
     }
 }
 
@@ -284,13 +280,9 @@ fn write(folder: &Path, stored: &StoredStream) -> io::Result<WriteSummary> {
     private::create_dir_all(folder.join("msgs"))?;
     private::create_dir_all(folder.join("obs"))?;
     let mut written = write_messages(folder, stored)?;
-    let window_ns = stored.meta.config.duplicate_window.0;
-    let ready_at = written
-        .before_gap_ns
-        .map(|ns| GoTime(ns.saturating_add(window_ns)));
-    if let Some(time) = ready_at.filter(|time| window_ns > 0 && *time > clock::wall()) {
+    if let Some(seq) = written.before_gap {
         written.damage.push(format!(
-            "is complete, but has a gap within its duplicate window, on which nats-server hangs: do not start it before {time}"
+            "is complete, but has a gap after message {seq}, on which nats-server hangs: purge the messages up to that one, and export again"
         ));
     }
     let stream = &stored.meta.config.name;
@@ -406,7 +398,7 @@ fn write_messages(folder: &Path, stored: &StoredStream) -> io::Result<WriteSumma
         })
         .map_err(|cold| offloaded(cold.seq.0))?;
     result?;
-    if stored.state.last_seq > written.last.map_or(0, |(seq, _)| seq) {
+    if stored.state.last_seq > written.last.unwrap_or(0) {
         written.skip_to(stored.state.last_seq);
         // An empty stream that starts at a later sequence has no last timestamp, which nats-server stores as 0.
         let ts_ns = stored.state.last_ts.0.max(0);

@@ -118,7 +118,11 @@ async fn step_down(client: &Client) -> Outcome<(usize, usize)> {
         Outcome::Ok((0..3).find(|n| info["cluster"]["leader"] == format!("n{}", n + 1)))
     };
     let before = eventually("a leader", LIMIT, &leader).await?;
-    patient::api(client, "STREAM.LEADER.STEPDOWN.S", "").await?;
+    // A repeated request would make the next leader step down too.
+    let request = async_nats::Request::new().timeout(Some(LIMIT));
+    client
+        .send_request("$JS.API.STREAM.LEADER.STEPDOWN.S", request)
+        .await?;
     let after = eventually("another leader", LIMIT, || async {
         Ok(leader().await?.filter(|now| *now != before))
     });

@@ -64,6 +64,7 @@ pub(crate) const METADATA: &[(&str, &[&str])] = &[
     ("natterjack.on_dead_letter", &["block", "continue", "none"]),
     ("natterjack.on_disconnect", &["redeliver", "wait"]),
     ("natterjack.dead_letter_expired", &["true", "false"]),
+    ("natterjack.closed", &["{}"]),
     ("natterjack.incoming", &["2020-01-01T00:00:00Z"]),
     ("natterjack.source_positions", &["1", "0,7"]),
     ("natterjack.reads", &["local", "linearizable", "none"]),

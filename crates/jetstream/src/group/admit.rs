@@ -156,6 +156,9 @@ impl StreamGroup {
         fx: &dyn Effects,
     ) -> Result<Admitted, ApiError> {
         crate::stream::config::tier::check_complete(self.stream.config())?;
+        if self.awaits_restored_consumers() {
+            return Err(errors::CLUSTER_NOT_AVAIL);
+        }
         let CreateRequest {
             mut config,
             action,

@@ -13,7 +13,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{Base64, GoFields as _};
-use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::stream::{Retention, StreamState};
 use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::FilterSet;
 use natterjack_subject::routable::Routable;
@@ -51,6 +51,8 @@ pub(super) struct Unpacking {
     pub(super) is_running: bool,
     /// Whether an entry may have been lost since it began.
     pub(super) has_failed: bool,
+    /// Whether the restored consumers may be in flight.
+    has_proposed_consumers: bool,
 }
 
 impl Unpacking {
@@ -300,13 +302,19 @@ impl StreamGroup {
     ///
     /// # Errors
     /// It has rejected one, or the stream has had another leader.
-    pub fn check_unpacked(&self) -> Result<(), ApiError> {
+    pub fn check_unpacked(&mut self) -> Result<(), ApiError> {
+        self.unpacking.has_proposed_consumers = false;
         if self.unpacking.has_failed || self.is_following() {
             return Err(errors::stream_restore(
                 "a part of the backup was not stored, because a disk failed or the stream lost its leader",
             ));
         }
         Ok(())
+    }
+
+    /// Whether a restore is yet to create its consumers. One that a client created now could have the same name.
+    pub(super) fn awaits_restored_consumers(&self) -> bool {
+        self.unpacking.is_running || self.unpacking.has_proposed_consumers && !self.is_settled()
     }
 
     /// Ends a restore: skips to the archive's last sequence, and restores the consumers. Sources resume from the
@@ -321,7 +329,7 @@ impl StreamGroup {
         now: Now,
     ) -> Result<(), ApiError> {
         self.unpacking.go_on();
-        self.unpacking.is_running = false;
+        (self.unpacking.is_running, self.unpacking.has_proposed_consumers) = (false, true);
         self.finish_restore(last, consumers, now)?;
         // The stream has a new identity, so its mirrors must be able to tell that it continues the old one.
         self.propose_note(&Note::Restored(last));
@@ -348,6 +356,13 @@ impl StreamGroup {
                 .consumers
                 .from_stored(name, text, last, now)
                 .ok_or_else(|| errors::stream_restore(format_args!("consumer {name:?} is not valid")))?;
+            // In a cluster, a client or a source can create a consumer before the restore begins to fill the stream.
+            match self.consumers.lookup(name) {
+                // Deleting it would remove the messages that only it needs.
+                Some(_) if self.stream.config().retention == Retention::Interest => continue,
+                Some(id) => self.propose_in_order(&Command::ConsumerDelete { id }, None),
+                None => {}
+            }
             // A restore may give the stream fewer replicas than it had.
             clamp_replicas(&mut created.config, self.stream.config());
             self.propose_in_order(&Command::ConsumerCreate(Box::new(created)), None);

@@ -187,8 +187,8 @@ impl Backup {
     }
 }
 
-/// Whether a stream has messages before a gap, or before its origin's. nats-server counts through the sequences between two
-/// messages, for example when one is acknowledged, and never ends with that many.
+/// Whether a stream has messages before a gap in its sequences. nats-server loops over every sequence between two messages,
+/// for example on an ack, and so hangs on a gap.
 pub(crate) const fn spans_gap(state: &StreamState) -> bool {
     state.messages > 0 && state.num_deleted > 1 << 40
 }

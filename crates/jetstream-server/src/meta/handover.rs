@@ -383,7 +383,7 @@ impl Handovers<'_> {
             HandoverRequest::InitialValues { offset, part } => {
                 let part = part.bytes();
                 if part.is_empty() && stream.raft_status().leads && !stream.is_leader() {
-                    // This server has won the election, and is about to adopt them.
+                    // Keep the values: this server has won the election, and needs them once it starts to serve.
                     return Some(true);
                 }
                 return stream

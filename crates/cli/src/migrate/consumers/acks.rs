@@ -34,8 +34,8 @@ pub(in crate::migrate) fn above_floor(info: &ConsumerInfo, stream: &StreamInfo) 
     finished_among(deliveries, info, stream)
 }
 
-/// The same on nats-server, where a consumer that holds messages back continues at the first of them. Its deliveries are
-/// out of order, so any of them may lie above that.
+/// The most acknowledged messages that a consumer with `order_by` gets again after a move to nats-server. It restarts there at
+/// the first message that waits for its key, and any of its deliveries may have a higher sequence.
 pub(in crate::migrate) fn above_held(info: &ConsumerInfo, stream: &StreamInfo) -> u64 {
     match ConsumerSettings::effective(&info.config).order_by {
         Some(_) => finished_among(info.delivered.consumer_seq, info, stream),
@@ -43,8 +43,8 @@ pub(in crate::migrate) fn above_held(info: &ConsumerInfo, stream: &StreamInfo) -
     }
 }
 
-/// Whether the consumer `info` may have acks above its floor, delivery counts or delays. With a single attempt, a pending
-/// message comes again only from the floor.
+/// Whether the consumer `info` may have acks above its floor, delivery counts or nak delays. With `max_deliver` 1, a
+/// pending message would not be redelivered, so the consumer restarts at its ack floor instead.
 pub(super) fn has_details(info: &ConsumerInfo, stream: &StreamInfo) -> bool {
     above_floor(info, stream) > 0 || info.num_ack_pending > 0 && info.config.max_deliver != 1
 }
@@ -72,7 +72,7 @@ pub(super) fn moves_whole(old: &Side, info: &ConsumerInfo) -> bool {
             || !ConsumerSettings::effective(config).is_empty())
 }
 
-/// Whether only a snapshot tells where the consumer `info` can continue. Any with a gap may have passed messages that wait for their key.
+/// Whether only a snapshot tells where the consumer `info` can continue. Messages above its ack floor may wait for their key.
 fn needs_snapshot(old: &Side, info: &ConsumerInfo) -> bool {
     moves_whole(old, info) || !old.is_nats_server && info.ack_floor.stream_seq < info.delivered.stream_seq
 }
@@ -165,7 +165,7 @@ pub(in crate::migrate) fn position(
             // The others are due at once, since their workers lose their connection.
             let is_delayed = delivery.ts_ns > now.0.saturating_add(DELAY_MIN_NS);
             if let (Ok(attempts @ 2..), false) = (u64::try_from(info.config.max_deliver), is_delayed) {
-                // The move has interrupted this attempt, so it must not be the last.
+                // Stay below `max_deliver`, so that a delivery which the cutover interrupts is repeated.
                 message.deliveries = message.deliveries.min(attempts - 1);
             }
             message.time = GoTime(if is_delayed { delivery.ts_ns } else { 1 });

@@ -1,5 +1,5 @@
-//! Gives a consumer of an incoming stream the state of its original: the unacknowledged messages, as if it had delivered
-//! them, or all that the original's entry in a snapshot has.
+//! Gives a consumer of an incoming stream the state of the consumer that it copies: either its pending messages, or its
+//! complete state from a stream snapshot.
 
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::extensions::incoming::ConsumerPosition;

@@ -14,12 +14,7 @@ const FILTERS_MAX: usize = 1024;
 
 /// The consumer's filters; `>` if it has none.
 pub(crate) fn filters(config: &ConsumerConfig) -> Vec<&[u8]> {
-    let all = config.filter_subjects.iter().chain([&config.filter_subject]);
-    let mut all: Vec<&[u8]> = all.map(String::as_bytes).filter(|f| !f.is_empty()).collect();
-    if all.is_empty() {
-        all.push(b">");
-    }
-    all
+    config.filters_or_all().into_iter().map(str::as_bytes).collect()
 }
 
 /// The messages that the consumer has not delivered, or that are not acknowledged.

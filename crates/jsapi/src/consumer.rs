@@ -151,6 +151,18 @@ go_struct! {
     }
 }
 
+impl ConsumerConfig {
+    /// The consumer's filters; `>` if it has none.
+    #[must_use]
+    pub fn filters_or_all(&self) -> Vec<&str> {
+        match (&self.filter_subjects[..], &*self.filter_subject) {
+            ([], "") => vec![">"],
+            ([], only) => vec![only],
+            (several, _) => several.iter().map(String::as_str).collect(),
+        }
+    }
+}
+
 go_struct! {
     /// A consumer sequence and the corresponding stream sequence.
     pub struct SequenceInfo: "server.SequenceInfo" {

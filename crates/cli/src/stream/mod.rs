@@ -4,6 +4,7 @@ mod account_list;
 pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config;
+mod interest;
 pub(crate) mod messages;
 mod replay;
 pub(crate) mod report;

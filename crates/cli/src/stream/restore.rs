@@ -10,13 +10,15 @@ use anyhow::{Context as _, bail, ensure};
 use natterjack_changes::Count;
 use natterjack_client::{Client, Message, RequestError, Subscription};
 use natterjack_jsapi::errors::{STREAM_NAME_EXIST_RESTORE_FAILED, STREAM_NOT_FOUND};
+use natterjack_jsapi::extensions::incoming::is_incoming;
+use natterjack_jsapi::extensions::tier::RESTORING;
 use natterjack_jsapi::request::Restore;
-use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
+use natterjack_jsapi::stream::{StreamInfo, StreamState};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::backup::{ARCHIVE, IDLE_TIMEOUT, META, OLD_ARCHIVE, check_status};
-use super::{account_list, config, info, is_internal, print, restored, unused};
+use super::{account_list, config, info, interest, is_internal, print, restored, unused};
 use crate::consumer::settings::is_nats_server;
 use crate::files;
 use crate::input::fields;
@@ -80,7 +82,7 @@ impl Backup {
     /// Restores the stream, and compares it with the backup.
     pub(crate) async fn restore(&self, session: &Session) -> anyhow::Result<()> {
         let told = self.send(session, &self.begin(session).await?).await?;
-        self.compare(session, &told).await
+        self.finish(session, &told).await
     }
 
     /// Deletes the stream with this `info` if it has never had a message, and lacks something of the backup. Returns whether it has.
@@ -88,24 +90,28 @@ impl Backup {
         let (saved, current): (StreamState, StreamState) =
             (lenient(&self.request["state"]), lenient(&info["state"]));
         let lacks = saved.last_seq > current.last_seq || saved.consumer_count > current.consumer_count;
-        let is_unfinished = is_unfinished(&self.request, info);
         Ok(lacks
-            && !is_unfinished
+            && !is_unfinished(info)
             && unused::is_unused(info)
             && unused::give_way(session, &self.name, info).await?)
     }
 
-    /// `told` is the stream's info.
-    async fn compare(&self, session: &Session, told: &Value) -> anyhow::Result<()> {
-        let saved = lenient(&self.request["state"]);
-        restored::check(session, &self.name, &self.archive, &saved, &lenient(told)).await
+    /// Compares the stream, whose info was `told`, with the backup, and gives it its final configuration.
+    async fn finish(&self, session: &Session, told: &Value) -> anyhow::Result<()> {
+        let (name, saved) = (&self.name, lenient(&self.request["state"]));
+        restored::check(session, name, &self.archive, &saved, &lenient(told)).await?;
+        interest::resume(session, name, told).await.with_context(|| {
+            format!("stream {name} is restored, but still has limits retention instead of interest")
+        })
     }
 
     /// Begins the restore, and returns the subject for the archive.
     async fn begin(&self, session: &Session) -> anyhow::Result<String> {
         let mut request = self.request.clone();
-        if spans_gap(&lenient(&request["state"])) && is_nats_server(session).await? {
-            bail!(
+        if is_nats_server(session).await? {
+            interest::defer(&mut request);
+            ensure!(
+                !spans_gap(&lenient(&request["state"])),
                 "stream {} has messages before a gap in its sequences, on which nats-server hangs. Purge them and back it up \
                  again, or close the gap with `backup edit --renumber`",
                 self.name
@@ -258,7 +264,7 @@ pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     ))?;
     session.out.flush()?;
     let told = backup.send(session, &subject).await?;
-    backup.compare(session, &told).await?;
+    backup.finish(session, &told).await?;
     if !session.out.json {
         outln!(session, "Restored stream {name:?}\n")?;
     }
@@ -361,7 +367,7 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
         Ok(info) => {
             let current: StreamState = from_value(&info["state"])?;
             let messages = Count::Exactly(current.messages);
-            if is_unfinished(&backup.request, &info) {
+            if is_unfinished(&info) {
                 bail!(
                     "an unfinished restore has left stream {name}, with {messages}; delete it to restore the backup"
                 );
@@ -369,7 +375,7 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
             if !continues(&current, &saved) {
                 bail!("another stream {name} exists, with {messages}; delete it to restore the backup");
             }
-            backup.compare(session, &info).await?;
+            backup.finish(session, &info).await?;
             let in_backup = human::plural(saved.messages, "message");
             session.out.status(format_args!(
                 "{name}: already there, with {messages}; the backup has {in_backup}"
@@ -390,13 +396,10 @@ async fn restore_if_missing(session: &Session, dir: &Path) -> anyhow::Result<boo
     Ok(true)
 }
 
-/// A restore that a cluster has not finished has no subjects or origins yet.
-fn is_unfinished(request: &Value, info: &Value) -> bool {
-    has_input(&lenient::<Restore>(request).config) && !has_input(&lenient::<StreamInfo>(info).config)
-}
-
-const fn has_input(config: &StreamConfig) -> bool {
-    !config.subjects.is_empty() || !config.sources.is_empty() || config.mirror.is_some()
+/// Whether a cluster has begun to fill the stream with this `info` from a backup, and has not finished.
+fn is_unfinished(info: &Value) -> bool {
+    let StreamInfo { config, .. } = lenient(info);
+    config.metadata.contains_key(RESTORING) && !is_incoming(&config)
 }
 
 /// Whether a stream can be the `saved` one, perhaps with later changes, rather than one that a client has created anew.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use natterjack_formats::archive::Entry;
-use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo, DeliverPolicy};
 use natterjack_jsapi::headers::{SCHEDULE, TTL};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamInfo, StreamState};
 use serde_json::json;
@@ -78,8 +78,14 @@ async fn differences(
     let compared = match backup.messages {
         Some(expected) => {
             let download = Download::start(session, name, json!({"no_consumers": true})).await?;
+            let needs = match config.retention {
+                Retention::Interest => {
+                    needs(&backup.consumers, listing::consumers(session, name).await?.found)
+                }
+                _ => Vec::new(),
+            };
             let config = config.clone();
-            let compare = move |actual| compare_messages(expected, actual, &config);
+            let compare = move |actual| compare_messages(expected, actual, &config, &needs);
             download
                 .read(|found| found.messages.map(compare).transpose())
                 .await?
@@ -124,14 +130,14 @@ fn compare_counts(stream: &StreamInfo, saved: &StreamState) -> Option<String> {
 
 /// Whether a stream with `config` removes messages by itself.
 pub(crate) fn removes_messages(config: &StreamConfig) -> bool {
-    removes_oldest(config) || replaces_messages(config) || config.allow_msg_ttl
+    config.retention != Retention::Limits
+        || has_limits(config)
+        || replaces_messages(config)
+        || config.allow_msg_ttl
 }
 
-fn removes_oldest(config: &StreamConfig) -> bool {
-    config.retention != Retention::Limits
-        || config.max_age.0 > 0
-        || config.max_msgs > 0
-        || config.max_bytes > 0
+const fn has_limits(config: &StreamConfig) -> bool {
+    config.max_age.0 > 0 || config.max_msgs > 0 || config.max_bytes > 0
 }
 
 /// Whether a message can remove earlier ones on its subject.
@@ -229,10 +235,32 @@ struct Comparison {
     removed: u64,
 }
 
+/// A consumer, and the sequence after which it needs all messages that pass its filters.
+type Need = (ConsumerConfig, u64);
+
+/// What the `current` consumers that the backup has `saved` are yet to deliver.
+fn needs(saved: &SavedConsumers, current: Vec<ConsumerInfo>) -> Vec<Need> {
+    let need = |info: ConsumerInfo| {
+        let (_, state) = saved.get(&info.name)?;
+        // Before its first delivery, a consumer need not show where it starts.
+        let is_known = match info.config.deliver_policy {
+            DeliverPolicy::All => true,
+            DeliverPolicy::LastPerSubject => false,
+            _ => state.delivered.consumer > 0,
+        };
+        is_known.then(|| (info.config, info.delivered.stream_seq.max(state.delivered.stream)))
+    };
+    current.into_iter().filter_map(need).collect()
+}
+
 /// Whether a stream with `config` may have removed `message` at any place.
-fn may_be_removed(message: &Entry, config: &StreamConfig) -> bool {
+fn may_be_removed(message: &Entry, config: &StreamConfig, needs: &[Need]) -> bool {
     let has = |name| header(&message.headers, name).is_some();
-    config.retention == Retention::Interest
+    let is_needed = |(consumer, after): &Need| {
+        let passes = |filter: &&str| natterjack_subject::matches(&message.name, filter.as_bytes());
+        message.seq > *after && consumer.filters_or_all().iter().any(passes)
+    };
+    config.retention == Retention::Interest && !needs.iter().any(is_needed)
         || config.max_age.0 > 0 && message.ts_ns.saturating_add(config.max_age.0) <= now().0
         || config.allow_msg_ttl && has(TTL)
         || config.allow_msg_schedules && has(SCHEDULE)
@@ -242,14 +270,13 @@ fn compare_messages(
     mut expected: Messages<impl Read>,
     mut actual: Messages<impl Read>,
     config: &StreamConfig,
+    needs: &[Need],
 ) -> anyhow::Result<Comparison> {
     let (mut result, mut found) = (Comparison::default(), actual.next()?);
     let first_seq = found.as_ref().map_or(u64::MAX, |first| first.seq);
     // Only time and acks empty a stream.
-    let trims_front = match found {
-        Some(_) => removes_oldest(config) || replaces_messages(config),
-        None => config.retention != Retention::Limits,
-    };
+    let trims_front = config.retention == Retention::WorkQueue
+        || found.is_some() && (has_limits(config) || replaces_messages(config));
     // Absent messages, by subject, that a later message there would explain.
     let mut absent: BTreeMap<Vec<u8>, Tally> = BTreeMap::new();
     let mut wanted = expected.next()?;
@@ -258,7 +285,9 @@ fn compare_messages(
         if let Some(message) = wanted.take_if(|message| message.seq < limit || found.is_none()) {
             let may_be_replaced = replaces_messages(config);
             let is_front = message.seq < first_seq && trims_front;
-            if is_front || may_be_removed(&message, config) || may_be_replaced && absent.len() >= SUBJECTS_MAX
+            if is_front
+                || may_be_removed(&message, config, needs)
+                || may_be_replaced && absent.len() >= SUBJECTS_MAX
             {
                 result.removed += 1;
             } else if may_be_replaced {
@@ -315,6 +344,15 @@ mod tests {
         let saved = [(1, "a"), (2, "b"), (3, "c"), (4, "d")];
         let (plain, mut bucket, mut limited) = <(StreamConfig, StreamConfig, StreamConfig)>::default();
         (bucket.max_msgs_per_subject, limited.max_msgs) = (1, 2);
+        let interest = StreamConfig {
+            retention: Retention::Interest,
+            ..StreamConfig::default()
+        };
+        let of = |subject: &str| ConsumerConfig {
+            filter_subject: subject.into(),
+            ..ConsumerConfig::default()
+        };
+        let needs = [(of("a"), 0), (of("b"), 2), (of(""), 3)];
         // Missing, changed, removed.
         for (config, restored, expected) in [
             (&plain, &saved[..], (0, 0, 0)),
@@ -323,9 +361,11 @@ mod tests {
             (&limited, &saved[2..], (0, 0, 2)),
             (&limited, &[(2, "b"), (4, "d")], (1, 0, 1)),
             (&limited, &[], (4, 0, 0)),
+            (&interest, &[(1, "a"), (4, "d")], (0, 0, 2)),
+            (&interest, &[], (2, 0, 2)),
             (&bucket, &[(1, "a"), (4, "d"), (5, "e"), (6, "b")], (1, 0, 1)),
         ] {
-            let found = compare_messages(archive(&saved), archive(restored), config).unwrap();
+            let found = compare_messages(archive(&saved), archive(restored), config, &needs).unwrap();
             assert_eq!(
                 (found.missing.count, found.changed.count, found.removed),
                 expected,

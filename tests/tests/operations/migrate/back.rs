@@ -66,6 +66,16 @@ fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
         create_consumer(&before, "S", "w", json!({})).await?;
         publish_all(&before, vec!["S".into(); 100]).await?;
         work(&old[0], ("S", "w"), 10, |_| true).await?;
+        create(
+            &before,
+            json!({"name": "I", "num_replicas": 3, "retention": "interest"}),
+        )
+        .await?;
+        for name in ["fast", "slow"] {
+            create_consumer(&before, "I", name, json!({})).await?;
+        }
+        publish_all(&before, vec!["I".into(); 5]).await?;
+        work(&old[0], ("I", "fast"), 5, |_| true).await?;
         // Its leader places streams only on members whose statistics it has.
         create(&after, json!({"name": "READY", "num_replicas": 3})).await?;
         migrate(
@@ -78,7 +88,8 @@ fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
         has(&after, "S", 101, 101).await?;
         assert_eq!(info(&after, "S").await?["config"]["num_replicas"], 3);
         assert_eq!(work(&new[0], ("S", "w"), 1, |_| true).await?, [11]);
-        Ok(())
+        assert_eq!(work(&new[0], ("I", "slow"), 5, |_| true).await?, [1, 2, 3, 4, 5]);
+        has(&after, "I", 0, 5).await
     })
 }
 

@@ -1,0 +1,44 @@
+//! Restores a replicated interest stream on nats-server.
+//!
+//! Its followers get the restored consumers one by one while they catch up, and skip each message that those so far have
+//! acknowledged. A later consumer then misses it. So the stream is restored with limits retention, and gets its own back once
+//! it has all its consumers.
+
+use natterjack_jsapi::request::Restore;
+use natterjack_jsapi::stream::Retention;
+use serde_json::Value;
+
+use super::info;
+use crate::session::Session;
+use crate::typed::lenient;
+
+/// Metadata key of a stream that is yet to get interest retention, so that a repeated command can finish its restore.
+const DEFERRED: &str = "restore.retention";
+
+/// Changes the body of a `STREAM.RESTORE` for nats-server, if its stream is at risk.
+pub(super) fn defer(request: &mut Value) {
+    let Restore { config, state, .. } = lenient(request);
+    // Nothing can update a sealed stream.
+    if config.retention == Retention::Interest
+        && config.num_replicas > 1
+        && state.consumer_count > 1
+        && !config.sealed
+    {
+        request["config"]["retention"] = "limits".into();
+        request["config"]["metadata"][DEFERRED] = "interest".into();
+    }
+}
+
+/// Undoes [`defer`] for the stream `name`, whose info was `told`. Each server applies the update after the consumers that exist now.
+pub(super) async fn resume(session: &Session, name: &str, told: &Value) -> anyhow::Result<()> {
+    if told["config"]["metadata"][DEFERRED].is_null() {
+        return Ok(());
+    }
+    let mut config = info(session, name).await?["config"].take();
+    config["retention"] = "interest".into();
+    if let Some(metadata) = config["metadata"].as_object_mut() {
+        metadata.shift_remove(DEFERRED);
+    }
+    let call = format!("STREAM.UPDATE.{name}");
+    session.api(&call, &config).await.map(drop)
+}

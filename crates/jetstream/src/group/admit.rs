@@ -2,10 +2,11 @@
 //! `jsConsumerCreateRequest`, consumer.go `addConsumerWithAssignment`).
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerAction, ConsumerConfig, CreateRequest, DeliverPolicy};
+use natterjack_jsapi::extensions::incoming::is_closed;
 use natterjack_jsapi::extensions::metadata::Asset;
-use natterjack_jsapi::extensions::{ConsumerSettings, OFF, OWNER, mqtt};
+use natterjack_jsapi::extensions::{ConsumerSettings, OFF, OWNER, cutover, mqtt};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
-use natterjack_jsapi::{ApiError, errors, versioning};
+use natterjack_jsapi::{ApiError, GoTime, errors, versioning};
 use natterjack_subject::SubjectIndex;
 
 use super::StreamGroup;
@@ -156,9 +157,6 @@ impl StreamGroup {
         fx: &dyn Effects,
     ) -> Result<Admitted, ApiError> {
         crate::stream::config::tier::check_complete(self.stream.config())?;
-        if self.awaits_restored_consumers() {
-            return Err(errors::CLUSTER_NOT_AVAIL);
-        }
         let CreateRequest {
             mut config,
             action,
@@ -177,6 +175,9 @@ impl StreamGroup {
             config.pause_until = old.pause_until;
             // A consumer that was durable stays without an inactive threshold.
             durable = !old.durable_name.is_empty() || old.inactive_threshold.0 == 0;
+        } else if is_closed(self.stream.config()) {
+            let until = cutover::pause_until(&config, false, GoTime(now.wall_ns));
+            config.pause_until = until.or(config.pause_until);
         }
         let context = CheckContext {
             stream: self.stream.config(),

@@ -14,6 +14,7 @@
 //! assert_eq!(ConsumerSettings::parse(&config.metadata), Ok(settings));
 //! ```
 
+pub mod cutover;
 pub mod dead_letter;
 pub mod incoming;
 pub mod metadata;

@@ -282,3 +282,30 @@ fn no_consumer_is_lost_while_others_come_and_go() -> Outcome {
         .await
     })
 }
+
+#[test]
+fn no_worker_gets_a_job_from_the_closed_side() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = sides(None, "").await?;
+        let before = old.client().await?;
+        let config = json!({"name": "JOBS", "subjects": ["a", "b"], "retention": "workqueue"});
+        create(&before, config).await?;
+        publish_all(&before, ["a".into(), "b".into()]).await?;
+        let brief = json!({"ack_policy": "explicit", "filter_subject": "a", "inactive_threshold": 59_000_000_000_u64});
+        let request = json!({"stream_name": "JOBS", "config": brief});
+        ask(&before, "CONSUMER.CREATE.JOBS.brief", &request).await?;
+        migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
+        create_consumer(&before, "JOBS", "late", json!({"filter_subject": "b"})).await?;
+        for name in ["brief", "late"] {
+            assert_eq!(
+                consumer_info(&before, "JOBS", name).await?["paused"],
+                true,
+                "{name}"
+            );
+        }
+        migrate(old.url(), new.url(), &["--rollback"]).await?;
+        assert_eq!(work(&old, ("JOBS", "brief"), 1, |_| true).await?, [1]);
+        assert_eq!(work(&old, ("JOBS", "late"), 1, |_| true).await?, [2]);
+        Ok(())
+    })
+}

@@ -6,6 +6,7 @@ pub(super) mod pause;
 use std::collections::BTreeMap;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, CreateRequest, DeliverPolicy};
+use natterjack_jsapi::extensions::cutover::undo_pause;
 use natterjack_jsapi::extensions::incoming::ConsumerPosition;
 use natterjack_jsapi::stream::StreamInfo;
 use natterjack_jsapi::{Nanos, errors, json, versioning};
@@ -56,7 +57,7 @@ pub(super) async fn list_all(side: &Side, stream: &str) -> anyhow::Result<Vec<Co
 pub(super) async fn list(side: &Side, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
     let mut infos = list_all(side, stream).await?;
     infos.retain_mut(|info| {
-        pause::restore_config(&mut info.config);
+        undo_pause(&mut info.config);
         moves(&info.config)
     });
     Ok(infos)

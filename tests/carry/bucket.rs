@@ -45,9 +45,11 @@ impl Bucket {
                     drop(std::fs::rename(folder, away));
                 } else if away.exists() {
                     // Mounting a disk hides what a new server has written to its mount point.
-                    while std::fs::rename(&away, folder).is_err() {
+                    let is_back = (0..1000).any(|_| {
                         drop(std::fs::remove_dir_all(folder));
-                    }
+                        std::fs::rename(&away, folder).is_ok()
+                    });
+                    assert!(is_back, "{} cannot be put back", folder.display());
                 }
             }
         }

@@ -129,6 +129,11 @@ impl Plan {
         matches!(self.fault, Fault::OldRestarts | Fault::NewKilled)
     }
 
+    /// Whether a first cutover is undone.
+    pub(crate) fn rolls_back(&self) -> bool {
+        self.way == Way::Migrate && self.seed.is_multiple_of(5)
+    }
+
     /// Files and tiers have no memory streams, and a restart may empty them.
     pub(crate) const fn carries_memory(&self) -> bool {
         matches!(self.way, Way::Backup | Way::Migrate) && !self.restarts_servers()

@@ -105,6 +105,11 @@ async fn move_and_compare(operator: &mut Move<'_>, twins: &mut Twins<'_>) -> Out
     let names = Vec::from_iter(twins.streams.iter().map(|stream| stream.name.clone()));
     let exact = async |side| state::read(side, names.iter().map(String::as_str), Detail::Exact).await;
     let moved = Box::pin(async {
+        if plan.rolls_back() {
+            compare_with_twin(twins, "before the rollback").await?;
+            operator.roll_back().await?;
+            twins.run(FURTHER_STEPS).await?;
+        }
         if plan.way == Way::Migrate && plan.new.program == Program::Natterjack {
             copy(operator, twins).await?;
         }

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use natterjack_tests::Outcome;
+use natterjack_tests::{Outcome, patient};
+use serde_json::Value;
 
 use crate::bucket::Bucket;
 use crate::deployment::{Kind, Stream};
@@ -55,6 +56,22 @@ impl Move<'_> {
         let (from, to) = (self.old_url().await?, self.new.urls());
         let arguments = [&["migrate", "--from", &from, "--to", &to], flags].concat();
         self.run(&arguments, || Ok(())).await
+    }
+
+    /// Cuts over, undoes that, and clears the new side for the next attempt.
+    pub(crate) async fn roll_back(&mut self) -> Outcome {
+        self.migrate(&["--cutover", "--force", "--max-pause", "1m"])
+            .await?;
+        self.old.await_ready().await?;
+        self.new.await_ready().await?;
+        self.migrate(&["--rollback"]).await?;
+        self.old.await_ready().await?;
+        self.new.await_ready().await?;
+        let names = self.new.api.insist("STREAM.NAMES", &Value::Null).await?;
+        for name in names["streams"].as_array().into_iter().flatten() {
+            patient::delete(&self.new.api.0, name.as_str().ok_or("a name is no text")?).await?;
+        }
+        Ok(())
     }
 
     /// Returns how many messages of the traffic the new side must have.

@@ -74,10 +74,11 @@ fn a_cutover_is_not_repeated_over_a_stream_that_was_reopened() -> Outcome {
 #[test]
 fn a_rollback_names_all_work_on_the_new_side() -> Outcome {
     run_within(LIMIT, async {
-        let (old, new) = filled(&["AGAIN", "PURGED", "READ"]).await?;
+        let (old, new) = filled(&["AGAIN", "GONE", "PURGED", "READ"]).await?;
         migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;
         let client = new.client().await?;
         patient::delete(&client, "AGAIN").await?;
+        patient::delete(&client, "GONE").await?;
         for name in ["AGAIN", "NEW"] {
             create(&client, json!({"name": name})).await?;
             publish_all(&client, vec![name.into(); 2]).await?;
@@ -87,6 +88,7 @@ fn a_rollback_names_all_work_on_the_new_side() -> Outcome {
         work(&new, ("READ", "late"), 1, |_| true).await?;
         let reasons = [
             "stream AGAIN has 2 messages",
+            "stream GONE was deleted",
             "stream NEW has 2 messages",
             "stream PURGED has lost 2 messages",
             "consumer late of READ",

@@ -117,7 +117,7 @@ impl Reset<'_> {
         )
         .await?;
         // A reset leaves the finished jobs in the queue, where a later consumer would get them.
-        let filters = progress::filters(&self.consumer.config).into_iter();
+        let filters = self.consumer.config.filters_or_all().into_iter();
         for filter in filters.filter(|_| self.is_work_queue && next > 1) {
             let purged = send(
                 format!("STREAM.PURGE.{stream}"),
@@ -164,6 +164,9 @@ async fn check_unused<'a>(
             let describe =
                 |other: &Original| progress::describe_added(other.name(), other.info.state.messages);
             losses.extend(others.values().map(describe));
+            // A cutover opens no copy before all exist.
+            let deleted = progresses.iter().filter(|(_, progress)| progress.is_deleted);
+            losses.extend(deleted.map(|(name, _)| format!("stream {name} was deleted on the new side")));
         }
         for (stream, progress) in progresses {
             open.extend(progress.is_open.then(|| stream.to_owned()));

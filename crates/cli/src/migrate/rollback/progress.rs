@@ -23,6 +23,8 @@ const READ_MAX: usize = 10_000;
 pub(super) struct Progress {
     /// Whether a cutover has opened it.
     pub(super) is_open: bool,
+    /// Whether the new side lacks it, although the old one is closed.
+    pub(super) is_deleted: bool,
     /// Describes what a rollback would leave behind.
     pub(super) losses: Vec<String>,
     /// The consumers that can follow their copies, each with the sequence at which it then continues.
@@ -32,8 +34,12 @@ pub(super) struct Progress {
 pub(super) async fn of_stream(old: &Side, new: &Side, original: &Original) -> anyhow::Result<Progress> {
     let name = original.name();
     let copy = stream_info(new, name, "").await?;
+    let is_deleted = copy.is_none() && original.is_closed;
     let Some((copy, _)) = copy.filter(|(copy, _)| !is_incoming(&copy.config)) else {
-        return Ok(Progress::default());
+        return Ok(Progress {
+            is_deleted,
+            ..Progress::default()
+        });
     };
     let mut progress = Progress {
         is_open: true,
@@ -167,22 +173,13 @@ fn can_follow(old: &Side, copy: &ConsumerInfo) -> bool {
 /// What decides which messages a consumer gets.
 fn selection(config: &ConsumerConfig) -> impl PartialEq {
     let start = (config.deliver_policy, config.opt_start_seq, config.opt_start_time);
-    (BTreeSet::from_iter(filters(config)), start)
-}
-
-/// The filters of a consumer, or `>`.
-pub(super) fn filters(config: &ConsumerConfig) -> Vec<&str> {
-    match (&config.filter_subjects[..], &*config.filter_subject) {
-        ([], "") => vec![">"],
-        ([], only) => vec![only],
-        (several, _) => several.iter().map(String::as_str).collect(),
-    }
+    (BTreeSet::from_iter(config.filters_or_all()), start)
 }
 
 /// Whether a work queue still has a job that the consumer `copy` has passed, and that a rollback would therefore remove.
 async fn has_left_jobs(new: &Side, stream: &StreamConfig, copy: &ConsumerInfo) -> anyhow::Result<bool> {
     if stream.retention == Retention::WorkQueue {
-        for filter in filters(&copy.config) {
+        for filter in copy.config.filters_or_all() {
             let first = next_message(new, &stream.name, 1, filter).await?;
             if first.is_some_and(|first| first.seq <= copy.delivered.stream_seq) {
                 return Ok(true);

@@ -17,10 +17,12 @@ const PENDING_BYTES: usize = 128;
 /// The old side does not tell a secure erase from other removals, so the copy erases what it removes. That is slow, which
 /// leaves only a few where the stream removes messages all the time. Returns the limits for the oldest and for the others.
 fn erased_max(config: &StreamConfig) -> (u64, u64) {
+    /// Only a purge removes more than this at once.
+    const ALL: u64 = 100_000;
     let limit = |is_routine| match (config.deny_delete, is_routine) {
         (true, _) => 0,
         (false, true) => 8,
-        (false, false) => 256,
+        (false, false) => ALL,
     };
     let removes_any =
         config.retention != Retention::Limits || replaces_messages(config) || config.allow_msg_ttl;

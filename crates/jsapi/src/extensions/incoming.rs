@@ -168,7 +168,7 @@ go_struct! {
         first_seq: u64 => "first_seq", omit;
         /// Removes these of the messages that were stored before this request.
         remove: Vec<Span> => "remove", omit;
-        /// Whether to overwrite up to [`ENTRIES_MAX`] of them on disk, the shortest runs first.
+        /// Whether to overwrite them on disk. One request then removes up to [`ENTRIES_MAX`].
         erase: bool => "erase", omit;
         /// Asks for the digest of these messages.
         digest: Option<Span> => "digest", omit;

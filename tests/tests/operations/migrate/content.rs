@@ -177,12 +177,13 @@ fn erased_messages_leave_the_files_of_the_copy() -> Outcome {
         let (old, new) = sides(None, "").await?;
         let before = old.client().await?;
         create(&before, json!({"name": "S"})).await?;
-        for text in ["secret", "kept", "secret", "secret", "kept", "secret"] {
+        let texts = ["secret", "kept", "secret", "secret", "kept", "secret"].repeat(300);
+        for &text in &texts {
             patient::publish(&before, "S", &[], text.into()).await?;
         }
         migrate(old.url(), new.url(), &[]).await?;
         assert!(has_text(new.dir(), b"secret"));
-        for seq in [1, 3, 4, 6] {
+        for (seq, _) in (1..).zip(texts).filter(|(_, text)| *text == "secret") {
             ask(&before, "STREAM.MSG.DELETE.S", &json!({"seq": seq})).await?;
         }
         migrate(old.url(), new.url(), &["--cutover", "-f"]).await?;

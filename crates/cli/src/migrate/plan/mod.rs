@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use natterjack_jsapi::account::{AccountInfo, Limits};
-use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::consumer::{ConsumerInfo, DeliverPolicy};
 use natterjack_jsapi::errors;
 use natterjack_jsapi::extensions::incoming::{FILL, is_incoming};
 use natterjack_jsapi::stream::{Retention, Storage, StreamConfig, StreamInfo};
@@ -383,6 +383,15 @@ impl Findings {
             self.notes.insert(note.into());
         }
         for info in infos {
+            let has_list = info.config.deliver_policy == DeliverPolicy::LastPerSubject
+                && stream.config.max_msgs_per_subject != 1
+                && info.num_pending > 0;
+            if has_list && (old.is_nats_server || sides.new.is_nats_server) {
+                self.repeats.push(format!(
+                    "Consumer {} of {} may also get older values, since nats-server does not store its list of last ones",
+                    info.name, stream.config.name
+                ));
+            }
             let count = match acks::are_in_snapshot(old, stream, info) {
                 true if sides.new.is_nats_server => acks::above_held(info, stream),
                 true => 0,

@@ -88,14 +88,6 @@ fn filters_of(span: &Span) -> Option<FilterSet> {
     Some(FilterSet::new(vec![Filter::parse(span.subject.as_bytes()).ok()?]))
 }
 
-/// The sequences of the shortest `ranges`, as many as one request erases. Long runs are mostly the work of limits.
-fn to_erase(ranges: &[(u64, u64)]) -> impl Iterator<Item = u64> + use<> {
-    let mut ranges = ranges.to_vec();
-    ranges.sort_by_key(|(first, last)| last.saturating_sub(*first));
-    let seqs = ranges.into_iter().flat_map(|(first, last)| first..=last);
-    seqs.take(ENTRIES_MAX)
-}
-
 impl StreamGroup {
     /// Queues the changes of `fill`. `max_payload` limits the size of its messages.
     ///
@@ -140,10 +132,11 @@ impl StreamGroup {
             self.move_consumers(&fill.positions, now)?;
             return Ok(FillWait::Consumers);
         }
-        let (ranges, has_more) = self.stored_in(&fill.remove);
+        let limit = if fill.erase { ENTRIES_MAX as u64 } else { STEPS_MAX };
+        let (ranges, has_more) = self.stored_in(&fill.remove, limit);
         self.append_incoming(fill.messages, size_max)?;
         if fill.erase {
-            for seq in to_erase(&ranges) {
+            for seq in ranges.iter().flat_map(|&(first, last)| first..=last) {
                 self.propose_in_order(&Command::Delete { seq, erase: true }, None);
             }
         }
@@ -212,9 +205,9 @@ impl StreamGroup {
         }
     }
 
-    /// The stored messages in `spans`, as ranges, and whether there are more than one request removes.
-    fn stored_in(&self, spans: &[Span]) -> (Vec<(u64, u64)>, bool) {
-        let (store, mut ranges, mut left) = (self.stream.store.as_ref(), Vec::new(), STEPS_MAX);
+    /// Up to `limit` stored messages in `spans`, as ranges, and whether there may be more.
+    fn stored_in(&self, spans: &[Span], limit: u64) -> (Vec<(u64, u64)>, bool) {
+        let (store, mut ranges, mut left) = (self.stream.store.as_ref(), Vec::new(), limit);
         for span in spans {
             let Some(filters) = filters_of(span) else { continue };
             let first = match span.subject.as_bytes() {

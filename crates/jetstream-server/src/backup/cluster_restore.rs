@@ -1,9 +1,9 @@
 //! Restores a stream from an archive in clustered mode.
 //!
 //! The meta leader receives the archive. It creates the stream without subjects, mirror or sources, so that no other
-//! message gets in, and sends the content in chunks to the stream's leader. Then it commits the real config. If a step
-//! fails, or the stream's leader changes, the stream is deleted. A crash of the meta leader leaves the partly filled
-//! stream with its placeholder config.
+//! message gets in, and with the key `RESTORING`, so that nobody reads or changes it. It sends the content in chunks to the
+//! stream's leader, and then commits the real config. If a step fails, or the stream's leader changes, the stream is
+//! deleted. A crash of the meta leader leaves the partly filled stream with its placeholder config.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,6 +16,7 @@ use natterjack_cluster::assignment::{by_preference, deletion};
 use natterjack_cluster::registry::Assigned;
 use natterjack_cluster::rpc;
 use natterjack_formats::archive;
+use natterjack_jsapi::extensions::tier::RESTORING;
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
 use natterjack_net::clock;
@@ -223,7 +224,7 @@ pub(super) async fn restore_stream(
     restore: &Arc<Restore>,
 ) -> Result<Vec<u8>, ApiError> {
     let members = directory.place(&config, Near::default()).await?;
-    let inactive = StreamConfig {
+    let mut inactive = StreamConfig {
         subjects: Vec::new(),
         mirror: None,
         sources: Vec::new(),
@@ -232,6 +233,7 @@ pub(super) async fn restore_stream(
         sealed: false,
         ..config.clone()
     };
+    inactive.metadata.insert(RESTORING.into(), "backup".into());
     let name_in_use = errors::STREAM_NAME_EXIST_RESTORE_FAILED;
     let stream = directory
         .assign(inactive, clock::wall(), &members, name_in_use)

@@ -30,6 +30,11 @@ pub(super) fn identity_of(created: GoTime) -> String {
     name_hash(&created.to_string(), 8)
 }
 
+/// The part of [`StreamGroup::identity_for`] that names the stream itself.
+pub(super) fn without_ancestor(identity: &str) -> &str {
+    identity.split_once('/').map_or(identity, |(own, _)| own)
+}
+
 impl StreamGroup {
     /// Keys of the origins that this stream copies.
     pub fn upstream_keys(&self) -> impl Iterator<Item = &str> {
@@ -231,23 +236,32 @@ impl StreamGroup {
 
     /// The identity for a source that has stored `known`. Earlier versions used another hash; a source that stored it
     /// keeps it, or it would copy everything again.
+    ///
+    /// A restored stream appends the identity of the stream in its backup and that backup's last sequence, each after a
+    /// slash. The source so knows that stream too, should it be restored once more.
     #[must_use]
     pub fn identity_for(&self, known: &str) -> String {
-        let own = self.identity();
-        if known.is_empty() || known == own {
-            return own;
+        let (own, history) = (self.identity(), self.history());
+        let former = || name_hash(&format!("{} {}", self.names.stream, self.stream.created.0), 8);
+        if without_ancestor(known) == own || !known.is_empty() && known == former() {
+            known.to_owned()
+        } else if history.restored_from.is_empty() {
+            own
+        } else {
+            format!("{own}/{}/{}", history.restored_from, history.restored_seq)
         }
-        let former = name_hash(&format!("{} {}", self.names.stream, self.stream.created.0), 8);
-        if known == former { former } else { own }
     }
 
-    /// The sequence up to which this stream is the stream `known`, since it was restored from its backup; otherwise 0.
+    /// The sequence up to which this stream is the stream `known`, since it was restored from the backup of that or of its
+    /// ancestor; otherwise 0.
     pub(crate) fn shared_with(&self, known: &str) -> u64 {
         let history = self.history();
-        if known.is_empty() || known != history.restored_from {
-            return 0;
+        let is_origin = |identity: &str| !identity.is_empty() && identity == history.restored_from;
+        match Vec::from_iter(known.splitn(3, '/'))[..] {
+            [own, ..] if is_origin(own) => history.restored_seq,
+            [_, ancestor, seq] if is_origin(ancestor) => history.restored_seq.min(seq.parse().unwrap_or(0)),
+            _ => 0,
         }
-        history.restored_seq
     }
 
     /// Whether this stream continues a mirror that ends at `mirrored`, and has copied from the stream `known`, if it knows.

@@ -13,7 +13,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::errors;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{Base64, GoFields as _};
-use natterjack_jsapi::stream::{Retention, StreamState};
+use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{Cold, NewRecord, Seq, Snapshot, flags};
 use natterjack_subject::FilterSet;
 use natterjack_subject::routable::Routable;
@@ -22,7 +22,7 @@ use prost::Message as _;
 
 pub use self::incoming::FillWait;
 use super::StreamGroup;
-use super::upstream::identity_of;
+use super::upstream::{identity_of, without_ancestor};
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::{DecodedConsumer, clamp_replicas};
@@ -51,8 +51,6 @@ pub(super) struct Unpacking {
     pub(super) is_running: bool,
     /// Whether an entry may have been lost since it began.
     pub(super) has_failed: bool,
-    /// Whether the restored consumers may be in flight.
-    has_proposed_consumers: bool,
 }
 
 impl Unpacking {
@@ -302,19 +300,13 @@ impl StreamGroup {
     ///
     /// # Errors
     /// It has rejected one, or the stream has had another leader.
-    pub fn check_unpacked(&mut self) -> Result<(), ApiError> {
-        self.unpacking.has_proposed_consumers = false;
+    pub fn check_unpacked(&self) -> Result<(), ApiError> {
         if self.unpacking.has_failed || self.is_following() {
             return Err(errors::stream_restore(
                 "a part of the backup was not stored, because a disk failed or the stream lost its leader",
             ));
         }
         Ok(())
-    }
-
-    /// Whether a restore is yet to create its consumers. One that a client created now could have the same name.
-    pub(super) fn awaits_restored_consumers(&self) -> bool {
-        self.unpacking.is_running || self.unpacking.has_proposed_consumers && !self.is_settled()
     }
 
     /// Ends a restore: skips to the archive's last sequence, and restores the consumers. Sources resume from the
@@ -329,7 +321,7 @@ impl StreamGroup {
         now: Now,
     ) -> Result<(), ApiError> {
         self.unpacking.go_on();
-        (self.unpacking.is_running, self.unpacking.has_proposed_consumers) = (false, true);
+        self.unpacking.is_running = false;
         self.finish_restore(last, consumers, now)?;
         // The stream has a new identity, so its mirrors must be able to tell that it continues the old one.
         self.propose_note(&Note::Restored(last));
@@ -356,13 +348,6 @@ impl StreamGroup {
                 .consumers
                 .from_stored(name, text, last, now)
                 .ok_or_else(|| errors::stream_restore(format_args!("consumer {name:?} is not valid")))?;
-            // In a cluster, a client or a source can create a consumer before the restore begins to fill the stream.
-            match self.consumers.lookup(name) {
-                // Deleting it would remove the messages that only it needs.
-                Some(_) if self.stream.config().retention == Retention::Interest => continue,
-                Some(id) => self.propose_in_order(&Command::ConsumerDelete { id }, None),
-                None => {}
-            }
             // A restore may give the stream fewer replicas than it had.
             clamp_replicas(&mut created.config, self.stream.config());
             self.propose_in_order(&Command::ConsumerCreate(Box::new(created)), None);
@@ -387,9 +372,13 @@ impl StreamGroup {
     /// Positions in the stream's sources, for nats-server's files; `None` for a stream without sources.
     #[must_use]
     pub fn sources_state(&self) -> Option<SourcesState> {
+        let mut positions = self.stream.origins.clone();
+        for Position { identity, .. } in positions.values_mut() {
+            identity.truncate(without_ancestor(identity).len());
+        }
         (!self.stream.config().sources.is_empty()).then(|| SourcesState {
             next_seq: self.state().last_seq.saturating_add(1),
-            positions: self.stream.origins.clone(),
+            positions,
         })
     }
 

@@ -47,44 +47,6 @@ fn through_backup(world: &mut World, delay_ns: u64, change: fn(&mut StreamConfig
     (new, state)
 }
 
-#[test]
-fn a_restore_never_leaves_two_consumers_of_one_name() {
-    let request = |world: &mut World| {
-        let mut request = natterjack_jsapi::consumer::CreateRequest::default();
-        request.config.durable_name = "c".into();
-        request.config.ack_policy = natterjack_jsapi::consumer::AckPolicy::Explicit;
-        let limits = crate::consumer::Limits::default();
-        let admitted = world
-            .group
-            .admit_consumer(request, &limits, String::new, world.now, &world.fx);
-        admitted.err().map(|error| error.err_code)
-    };
-    for retention in [Retention::Limits, Retention::WorkQueue, Retention::Interest] {
-        let mut old = World::new(|config| config.retention = retention);
-        old.consumer("c", |_| {});
-        let consumers = old.group.consumers.stored(old.now);
-        let mut new = World::new(|config| config.retention = retention);
-        new.consumer("c", |_| {});
-        let (name, payload) = (b"s.a".to_vec(), b"kept".to_vec());
-        let entry = Entry {
-            name,
-            ts_ns: new.now.wall_ns,
-            seq: 1,
-            headers: Vec::new(),
-            payload,
-        };
-        new.group.unpack_message(&entry).unwrap();
-        new.settle();
-        assert_eq!(request(&mut new), Some(10008));
-        new.group.unpack_end(1, &consumers, new.now).unwrap();
-        assert_eq!(request(&mut new), Some(10008));
-        new.settle();
-        assert_eq!((request(&mut new), new.group.consumers.len()), (None, 1));
-        let id = new.group.consumers().lookup("c").unwrap();
-        assert_eq!(new.pull(id, "1"), ["kept"]);
-    }
-}
-
 fn queue(config: &mut StreamConfig) {
     config.retention = Retention::WorkQueue;
 }
@@ -249,6 +211,23 @@ fn a_running_source_copies_only_what_is_new_in_a_restored_origin() {
         expected.push("new");
         let copies = payloads(&mut world);
         assert_eq!(Vec::from_iter(copies.iter().map(|(_, text)| text)), expected);
+    }
+}
+
+#[test]
+fn a_source_copies_no_message_twice_from_an_origin_that_is_restored_again_and_again() {
+    let (mut origin, mut world) = (World::new(|_| {}), World::new(sourcing));
+    origin.publish("s.a", "saved");
+    let mut expected = vec!["saved".to_owned()];
+    for attempt in 1..=3 {
+        let (mut restored, _) = through_backup(&mut origin, SECOND, |_| {});
+        restored.group.stream.created.0 += attempt * SECOND.cast_signed();
+        restored.publish("s.a", expected.push_mut(format!("new {attempt}")));
+        copy_all(&mut world, &mut restored);
+        assert_eq!(
+            Vec::from_iter(payloads(&mut world).into_iter().map(|(_, text)| text)),
+            expected
+        );
     }
 }
 

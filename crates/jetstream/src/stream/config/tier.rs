@@ -28,7 +28,7 @@ pub fn reserved_bytes(max_bytes: i64, settings: &TierSettings) -> i64 {
     }
 }
 
-/// Refuses a client's change of a stream that is being restored from a tier.
+/// Refuses a client's change of a stream that is being restored.
 ///
 /// # Errors
 /// 10052.
@@ -41,7 +41,7 @@ pub fn check_not_restoring(config: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses a request about the messages or consumers of a stream that is being restored from a tier.
+/// Refuses a request about the messages or consumers of a stream that is being restored.
 ///
 /// # Errors
 /// 10008, which is temporary.

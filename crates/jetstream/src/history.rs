@@ -105,6 +105,8 @@ pub(crate) struct History {
     /// The end of the gap that precedes the next message, after a restore from a tier; otherwise 0. Until that message the
     /// stream is exactly as it was saved.
     pub(crate) reserved_seq: u64,
+    /// Number of saved messages without which the operator has let the restore from a tier end.
+    pub(crate) unrestored: u64,
 }
 
 impl History {
@@ -144,8 +146,8 @@ impl History {
         })
     }
 
-    /// The form in a checkpoint: numbers with spaces between them, then the origin and `restored_from`, each after a line break.
-    /// Empty for the default.
+    /// The form in a checkpoint: numbers with spaces between them, then the origin, `restored_from` and `unrestored`, each
+    /// after a line break. Empty for the default.
     pub(crate) fn encode(&self) -> String {
         if *self == Self::default() {
             return String::new();
@@ -169,15 +171,19 @@ impl History {
             );
         }
         let _infallible = write!(text, "\n{}", self.origin);
-        if !self.restored_from.is_empty() {
+        if !self.restored_from.is_empty() || self.unrestored > 0 {
             let _infallible = write!(text, "\n{}", self.restored_from);
+        }
+        if self.unrestored > 0 {
+            let _infallible = write!(text, "\n{}", self.unrestored);
         }
         text
     }
 
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let (numbers, origin) = text.split_once('\n')?;
-        let (origin, restored_from) = origin.split_once('\n').unwrap_or((origin, ""));
+        let (origin, rest) = origin.split_once('\n').unwrap_or((origin, ""));
+        let (restored_from, unrestored) = rest.split_once('\n').unwrap_or((rest, ""));
         let numbers: Vec<u64> = numbers
             .split(' ')
             .map(|n| n.parse().ok())
@@ -198,6 +204,7 @@ impl History {
             origin: origin.to_owned(),
             restored_from: restored_from.to_owned(),
             restored_seq: *restored_seq,
+            unrestored: unrestored.parse().unwrap_or(0),
         })
     }
 }
@@ -253,6 +260,7 @@ mod tests {
             restored_ts_ns: NOW_NS,
             reserved_seq: 100,
             restored_from: "old".into(),
+            unrestored: 3,
             ..History::default()
         };
         let gaps = (0..20).map(|n| Note::Gap(gap(n)));

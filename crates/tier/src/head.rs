@@ -87,7 +87,8 @@ pub struct StreamState {
     /// sequence of ascending ranges.
     #[prost(uint64, repeated, tag = "12")]
     pub released: Vec<u64>,
-    /// Number of live messages that were damaged, and may be in no piece.
+    /// Number of live messages that were damaged, and may be in no piece. In the entry that ends a restore from a tier, of
+    /// those that were dropped as lost.
     #[prost(uint64, tag = "13")]
     pub damaged: u64,
     /// Whether the stream had messages that were only in its tier.

@@ -189,8 +189,8 @@ pub(crate) struct Progress {
     pub(crate) unsaved_since: Option<u64>,
     /// Number of messages that are neither in the bucket nor on this disk.
     pub(crate) lost: u64,
-    /// Number of saved messages without which the operator has let a restore end.
-    pub(crate) unrestored: u64,
+    /// Once [`Shared::verify`] was called, the sequence up to which the leader has read the restored pieces.
+    pub(crate) verified_seq: Option<u64>,
     /// Numbers of requests to drop lost messages: received, and handled.
     pub(crate) drops: (u64, u64),
     /// Names of pieces that may be missing or corrupt.
@@ -268,10 +268,11 @@ impl Shared {
         drops.0
     }
 
-    /// The number of saved messages without which this replica has ended the stream's restore.
+    /// Asks the leader's loop to read the pieces that the stream was restored from. Returns whether it has, and has counted
+    /// their lost messages. The caller must wake the loop.
     #[must_use]
-    pub fn unrestored(&self) -> u64 {
-        self.0.lock().unrestored
+    pub fn verify(&self) -> bool {
+        *self.0.lock().verified_seq.get_or_insert(0) == u64::MAX
     }
 
     /// Whether the [`Self::drop_lost`] request with this number is handled.

@@ -302,7 +302,7 @@ impl<H: Host> Steps<H> for Leader {
         if view.as_ref().is_none_or(|view| view.manifest.is_none()) {
             *self = Self::default();
             let mut progress = host.shared().0.lock();
-            (progress.unsaved_since, progress.lost) = (None, 0);
+            (progress.unsaved_since, progress.lost, progress.verified_seq) = (None, 0, None);
             progress.suspects.clear();
         }
         let outcome = match view {

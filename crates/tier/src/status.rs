@@ -6,6 +6,7 @@ use natterjack_jsapi::{GoTime, Nanos};
 
 use crate::bucket::without_location;
 use crate::host::{Now, Shared, Stream};
+use crate::leader::restore::READ_ONLY;
 use crate::manifest::Phase;
 
 fn nanos(ns: u64) -> Nanos {
@@ -41,7 +42,9 @@ impl Shared {
             status.activity = if is_restore { "restoring" } else { "" }.to_owned();
             return status;
         };
-        if !manifest.fenced.is_empty() {
+        // A drill is fenced from the start, which must not hide its failures.
+        let is_failing_drill = manifest.fenced == READ_ONLY && !status.error.is_empty();
+        if !manifest.fenced.is_empty() && !is_failing_drill {
             (status.state, status.error) = (FENCED.to_owned(), manifest.fenced.clone());
         }
         let activity = match manifest.phase() {

@@ -104,8 +104,7 @@ fn print(session: &Session, streams: &[SavedStream]) -> anyhow::Result<()> {
     session.out.table(&table)?;
     if streams.iter().any(|saved| saved.inherited) {
         log(
-            "Offloaded messages stay in the bucket, and are checked only when a consumer or a backup reads them. \
-             Their objects are kept, since the cluster that saved them may still read them. \
+            "The objects with offloaded messages are kept, since the cluster that saved them may still read them. \
              Once it is gone for good, run this command with --take-over",
         );
     }
@@ -156,7 +155,28 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     );
     print(session, &restored)?;
     check_current(&restored, &streams)?;
+    verify(session, &restored).await?;
     check_complete(&restored)
+}
+
+/// Has the servers read the offloaded messages of the `restored` streams, which are in use meanwhile.
+async fn verify(session: &Session, restored: &[SavedStream]) -> anyhow::Result<()> {
+    let bytes = restored.iter().map(|saved| saved.offloaded_bytes);
+    let bytes @ 1.. = bytes.fold(0, u64::saturating_add) else {
+        return Ok(());
+    };
+    let size = human::bytes(bytes);
+    if !session.args.is_on("verify") {
+        log(format_args!("{size} of offloaded messages were not verified"));
+        return Ok(());
+    }
+    session.out.flush()?;
+    log(format_args!(
+        "All streams are open, and applications can start. Verifying {size} of offloaded messages; --no-verify skips that"
+    ));
+    let mut request = selection(session, &["account", "stream", "id"])?;
+    request["verify"] = true.into();
+    wait(session, TIER_RESTORE, &request, &[]).await.map(drop)
 }
 
 /// Fails if `--drop-lost` has let a stream open without some of its saved messages.

@@ -93,7 +93,7 @@ fn a_restore_without_lost_messages_says_what_it_lacks() {
             std::fs::write(entry.path(), "").unwrap();
         }
     }
-    let new = server(bucket.path());
+    let mut new = server(bucket.path());
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| fails(&new, "tier restore cold"));
         wait_until("the loss", || {
@@ -102,11 +102,63 @@ fn a_restore_without_lost_messages_says_what_it_lacks() {
         ok(&new, "str tier P --drop-lost -f");
         assert_has(&waiting.join().unwrap(), &["$G > P lacks 3 saved messages"]);
     });
+    new.restart();
     assert_has(
         &fails(&new, "tier restore cold"),
         &["$G > P lacks 3 saved messages"],
     );
     ok(&new, "pub -J p x");
+}
+
+/// Saves `count` pieces of the stream `P`, and damages a message in the last. Returns that piece and its intact content.
+fn save_damaged(bucket: &Path, flags: &str, count: usize) -> (std::path::PathBuf, Vec<u8>) {
+    let old = server(bucket);
+    ok(&old, &format!("str add P --subjects p {flags} --defaults"));
+    for _ in 0..count {
+        ok(&old, "pub -J p payload");
+        ok(&old, "tier save cold");
+    }
+    let status = json(&old, "str tier P -j");
+    drop(old);
+    let objects = std::fs::read_dir(bucket.join("$G/P").join(status["id"].as_str().unwrap())).unwrap();
+    let pieces = objects.map(|entry| entry.unwrap().path());
+    let piece = pieces.filter(|path| path.extension().is_some()).max().unwrap();
+    let intact = std::fs::read(&piece).unwrap();
+    let mut damaged = intact.clone();
+    damaged[20] ^= 1;
+    std::fs::write(&piece, damaged).unwrap();
+    (piece, intact)
+}
+
+fn drill_server(bucket: &Path) -> Server {
+    let tier = format!(r#"url: "file://{}", read_only: true"#, bucket.display());
+    Server::configured(&format!("jetstream {{ tiers {{ cold {{ {tier} }} }} }}"))
+}
+
+#[test]
+fn a_restore_finds_a_corrupt_offloaded_message() {
+    let bucket = tempfile::tempdir().unwrap();
+    let (piece, intact) = save_damaged(bucket.path(), "--local-age 1h", 6);
+    let reason = ["at least 1 of its offloaded messages"];
+    assert_has(
+        &fails(&drill_server(bucket.path()), "tier restore cold P"),
+        &reason,
+    );
+    let mut new = server(bucket.path());
+    assert_has(&run(&new, "tier restore cold --no-verify").err, &["not verified"]);
+    assert_has(&fails(&new, "tier restore cold"), &reason);
+    std::fs::write(piece, intact).unwrap();
+    new.restart();
+    ok(&new, "tier restore cold");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_drill_fails_on_a_corrupt_piece() {
+    let bucket = tempfile::tempdir().unwrap();
+    save_damaged(bucket.path(), "", 1);
+    let said = fails(&drill_server(bucket.path()), "tier restore cold");
+    assert_has(&said, &["is missing or corrupt"]);
 }
 
 #[test]
@@ -138,8 +190,7 @@ fn a_save_names_the_streams_without_a_tier() {
 fn a_repeated_drill_fails_if_the_tier_has_moved_on() {
     let bucket = tempfile::tempdir().unwrap();
     let live = server(bucket.path());
-    let tier = format!(r#"url: "file://{}", read_only: true"#, bucket.path().display());
-    let drill = Server::configured(&format!("jetstream {{ tiers {{ cold {{ {tier} }} }} }}"));
+    let drill = drill_server(bucket.path());
     let publish_and_save = || {
         ok(&live, "pub -J p x");
         ok(&live, "tier save cold");

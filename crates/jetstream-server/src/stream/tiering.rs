@@ -7,6 +7,7 @@ use natterjack_bucket::{ColdReader, Tier};
 use natterjack_config::TierUrl;
 use natterjack_jetstream::{Command, TierSignal};
 use natterjack_jsapi::Nanos;
+use natterjack_jsapi::extensions::incoming::is_incoming;
 use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus, offload_obstacle};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::panics::catch_async;
@@ -108,6 +109,7 @@ fn status(cx: &mut StreamContext) -> TierStatus {
     let mut status = link
         .map_or(&unused, |link| &link.shared)
         .status(&mut cx.group, read_error, host::now());
+    status.missing = cx.group.unrestored();
     if status.tier.is_empty() {
         status.tier = wanted_tier(cx).unwrap_or_default();
     }
@@ -194,7 +196,10 @@ impl Tiering<ServerHost> for TierControl {
                 .as_deref()
                 .is_some_and(|tier| Some(location(tier)) != running.location)
         });
-        let is_restore = || cx.group.stream().config().metadata.contains_key(RESTORING);
+        let is_restore = || {
+            let config = cx.group.stream().config();
+            is_incoming(config) && config.metadata.contains_key(RESTORING)
+        };
         if self.0.is_none() && (cx.group.manifest().is_some() || is_restore() || wanted_tier(cx).is_some()) {
             self.start(cx);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_cluster::assignment::servers_of;
-use natterjack_jsapi::extensions::tier::{FENCED, OK};
 use natterjack_tier::{Change, Entry};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +29,8 @@ pub(crate) enum TierAction {
     CloseIfUnused,
     /// Stop keeping the objects that the stream was restored from.
     TakeOver,
+    /// See [`natterjack_tier::Shared::verify`]. It is repeated until it is done.
+    Verify,
 }
 
 /// The fields of a leader's `TierStatus` that a restore or a save follows.
@@ -48,9 +49,13 @@ pub(crate) struct Progress {
     pub(super) tier: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_inherited: bool,
-    /// See [`natterjack_tier::Shared::unrestored`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) missing: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lost: Option<NonZeroU64>,
+    /// The size of the pieces of a restored stream that offloads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) offloaded_bytes: Option<NonZeroU64>,
     /// Whether the requested action has succeeded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_done: bool,
@@ -79,6 +84,11 @@ async fn act(stream: &Arc<Stream>, action: TierAction) -> bool {
     match action {
         TierAction::Save { token, is_forced } => stream.tier.get().is_some_and(|link| {
             let is_done = link.shared.save(token, is_forced);
+            link.changes.send_replace(());
+            is_done
+        }),
+        TierAction::Verify => stream.tier.get().is_some_and(|link| {
+            let is_done = link.shared.verify();
             link.changes.send_replace(());
             is_done
         }),
@@ -112,13 +122,11 @@ async fn of(jetstream: &JetStream, stream: &Arc<Stream>, action: Option<TierActi
         Some(action) => act(stream, action).await,
         None => false,
     };
-    let mut status = stream.tier_status(false).await?;
-    // A stream from a read-only tier is fenced from the start, and is filled nevertheless.
+    let status = stream.tier_status(false).await?;
     let tier = jetstream.tiers.get(&status.tier);
     let is_read_only = tier.is_some_and(|tier| tier.options().read_only);
-    if status.state == FENCED && status.lost == 0 && is_read_only {
-        OK.clone_into(&mut status.state);
-    }
+    let offloads =
+        (stream.manifest()).is_some_and(|manifest| manifest.restored_seq.is_some() && manifest.offloads());
     let folder = stream.manifest().map(|manifest| Folder {
         tier: manifest.tier.clone(),
         id: manifest.id().to_owned(),
@@ -140,10 +148,9 @@ async fn of(jetstream: &JetStream, stream: &Arc<Stream>, action: Option<TierActi
         error: status.error,
         tier: status.tier,
         is_inherited: status.inherited,
-        missing: stream
-            .tier
-            .get()
-            .and_then(|link| NonZeroU64::new(link.shared.unrestored())),
+        missing: NonZeroU64::new(status.missing),
+        lost: NonZeroU64::new(status.lost),
+        offloaded_bytes: NonZeroU64::new(status.remote_bytes).filter(|_| offloads),
         is_done,
     })
 }

@@ -8,6 +8,7 @@
 mod changes;
 mod conflict;
 mod streams;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -64,15 +65,7 @@ pub(crate) async fn run(
     all.retain(|saved| id.is_none_or(|id| saved.listed.id == id));
     let is_named = name.is_some() || id.is_some();
     if (is_named || account.is_some()) && all.is_empty() {
-        let account = account
-            .map(|account| format!(" of the account {account:?}"))
-            .unwrap_or_default();
-        let name = name.map(|name| format!(" {name:?}")).unwrap_or_default();
-        let id = id.map(|id| format!(" with the id {id:?}")).unwrap_or_default();
-        return Err(errors::stream_restore(format_args!(
-            "tier {:?} has no stream{name}{id}{account}",
-            request.tier
-        )));
+        return Err(not_found(request));
     }
     let restore = Restore {
         jetstream,
@@ -81,6 +74,7 @@ pub(crate) async fn run(
         changes: &changes,
         is_named,
         takes_over: request.take_over,
+        verifies: request.verify,
     };
     let is_namesake =
         |a: &Saved, b: &Saved| (&a.listed.account, &a.listed.stream) == (&b.listed.account, &b.listed.stream);
@@ -120,6 +114,21 @@ pub(crate) async fn run(
             errors::stream_restore,
         )),
     }
+}
+
+fn not_found(request: &RestoreRequest) -> ApiError {
+    let selectors = [
+        ("", &request.stream),
+        (" with the id", &request.id),
+        (" of the account", &request.account),
+    ];
+    let given = selectors.iter().filter(|(_, value)| !value.is_empty());
+    let wanted: Vec<String> = given.map(|(words, value)| format!("{words} {value:?}")).collect();
+    errors::stream_restore(format_args!(
+        "tier {:?} has no stream{}",
+        request.tier,
+        wanted.concat()
+    ))
 }
 
 fn list_ids<'a>(all: impl IntoIterator<Item = &'a Saved>) -> String {
@@ -173,9 +182,10 @@ struct Restore<'a> {
     tier: &'a Tier,
     requester: Option<&'a str>,
     changes: &'a Changes,
-    /// Whether the request names a stream, which then must not exist unless it is taken over.
+    /// Whether the request names a stream, which then must not exist unless it is taken over or verified.
     is_named: bool,
     takes_over: bool,
+    verifies: bool,
 }
 
 impl Restore<'_> {
@@ -225,6 +235,10 @@ impl Restore<'_> {
         let progress = self.finish(&stream).await?;
         if progress.state == FENCED {
             return Err(conflict::in_the_way(self.tier.name(), &progress, namesakes));
+        }
+        listed.offloaded_bytes = progress.offloaded_bytes.map_or(0, u64::from);
+        if self.verifies && listed.offloaded_bytes > 0 {
+            verification::run(&stream).await?;
         }
         // The head may have changed since the listing.
         if let Some(own) = progress.folder.filter(|own| own.saved_ns != 0) {
@@ -318,7 +332,7 @@ impl Restore<'_> {
                 Ok(_) | Err(_) => {}
             }
         }
-        if self.is_named && !self.takes_over || existing.marker().is_some() {
+        if self.is_named && !self.takes_over && !self.verifies || existing.marker().is_some() {
             return Err(conflict::in_the_way(tier, progress, namesakes));
         }
         conflict::complete_from(tier, progress, namesakes, &related)

@@ -79,6 +79,12 @@ impl StreamGroup {
         }
     }
 
+    /// The number of saved messages without which the stream was restored from its tier.
+    #[must_use]
+    pub const fn unrestored(&self) -> u64 {
+        self.history().unrestored
+    }
+
     /// Makes the stream refuse publishes, because its tier is read-only.
     pub const fn set_read_only(&mut self, is_read_only: bool) {
         self.stream.is_read_only = is_read_only;

@@ -35,8 +35,8 @@ pub const LOCAL_AGE: &str = "natterjack.local_age";
 pub const LOCAL_BYTES: &str = "natterjack.local_bytes";
 /// The metadata keys of all settings.
 pub const KEYS: [&str; 3] = [TIER, LOCAL_AGE, LOCAL_BYTES];
-/// Metadata key of an [incoming](super::incoming) stream that is being restored. Its value is `<id>@<tier>`. Only
-/// the server sets it.
+/// Metadata key of a stream that is being restored. Its value is `<id>@<tier>` for an [incoming](super::incoming) stream, and
+/// `backup` for one that a cluster fills from a backup. Only the server sets it.
 pub const RESTORING: &str = "natterjack.restoring";
 
 /// API call that takes an optional [`TierRequest`] and returns a [`TierStatus`], before `.<stream>`.
@@ -283,6 +283,8 @@ go_struct! {
         remote_bytes: u64 => "remote_bytes", keep;
         /// Number of messages that `drop_lost` would delete.
         lost: u64 => "lost", omit;
+        /// Number of saved messages that the stream's restore has left out, since they were dropped as lost.
+        missing: u64 => "missing", omit;
         /// Whether the stream keeps the objects that it was restored from, until [`RestoreRequest::take_over`].
         inherited: bool => "inherited", omit;
         /// The setting `natterjack.local_age` in force.
@@ -361,6 +363,8 @@ go_struct! {
         /// Confirms that the cluster which has saved the streams is gone for good, so that the objects with its offloaded
         /// messages may be deleted. It also applies to the streams that are restored already.
         take_over: bool => "take_over", omit;
+        /// Also reads the offloaded messages, and fails if any is lost. It also applies to the streams that are restored already.
+        verify: bool => "verify", omit;
     }
 }
 
@@ -382,8 +386,10 @@ go_struct! {
         tier: String => "tier", omit;
         /// After a restore: whether the stream was complete before.
         existed: bool => "existed", omit;
-        /// After a restore: the number of saved messages that the stream lacks, since they were dropped as lost.
+        /// After a restore: [`TierStatus::missing`].
         missing: u64 => "missing", omit;
+        /// After a restore: the size of the pieces that were not downloaded, and that [`RestoreRequest::verify`] reads.
+        offloaded_bytes: u64 => "offloaded_bytes", omit;
         /// After a restore: [`TierStatus::inherited`].
         inherited: bool => "inherited", omit;
         /// After a restore: whether the tier is read-only here, so that the stream does not follow its later saves.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use natterjack_store::{LogIndex, Message, Seq, Snapshot};
 
 use super::session::list;
-use crate::bucket::{Bucket as _, BucketError};
+use crate::bucket::{Bucket, BucketError};
 use crate::host::{Host, Stream, Tier};
 use crate::manifest::Manifest;
 use crate::piece::Piece;
@@ -19,6 +19,8 @@ use crate::{Error, IDLE};
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged messages that one check reads from the store.
 const DAMAGED_MAX: usize = 1 << 20;
+/// Number of pieces that one step verifies, so that saving goes on in between.
+const VERIFIED_MAX: usize = 4;
 /// Interval of the checks whether a removal is applied, and their number.
 const REMOVAL_POLLS: (Duration, usize) = (Duration::from_millis(10), 300);
 
@@ -91,6 +93,35 @@ async fn give_up(host: &impl Host, manifest: &Manifest, mut runs: Vec<Range<Seq>
     Err(Error::Interrupted)
 }
 
+/// Returns the object of `piece`, which is empty if it is missing.
+async fn fetch(tier: &Tier<impl Bucket>, manifest: &Manifest, piece: &Piece) -> Result<Bytes, Error> {
+    match tier.bucket.get(&manifest.object(piece), None).await {
+        Err(BucketError::NotFound) => Ok(Bytes::new()),
+        found => Ok(found?.0),
+    }
+}
+
+/// Reads the next restored pieces `after` that sequence, and suspects the broken ones. Returns how far it has got, or
+/// `u64::MAX` at the end.
+async fn verify<H: Host>(
+    host: &H,
+    tier: &Tier<H::Bucket>,
+    manifest: &Manifest,
+    after: u64,
+) -> Result<u64, Error> {
+    let (key, mut reached) = (tier.keys.unwrap(&manifest.key)?, u64::MAX);
+    let is_unread = |piece: &&Piece| piece.last > after && Some(piece.first) <= manifest.restored_seq;
+    for piece in manifest.pieces.iter().filter(is_unread).take(VERIFIED_MAX) {
+        let _turn = host.turn(None).await;
+        let object = fetch(tier, manifest, piece).await?;
+        if !host.compute(|| piece.is_intact(key.as_ref(), &object)) {
+            host.shared().0.lock().suspects.insert(piece.name());
+        }
+        reached = piece.last;
+    }
+    Ok(reached)
+}
+
 impl Losses {
     pub(super) fn is_broken(&self, piece: &Piece) -> bool {
         !self.broken.is_empty() && self.broken.contains_key(&piece.name())
@@ -157,6 +188,11 @@ impl Losses {
         gives_up: bool,
     ) -> Result<Duration, Error> {
         let had_lost = self.count() > 0;
+        let verified_seq = host.shared().0.lock().verified_seq;
+        let verified_seq = match verified_seq {
+            Some(after) if after < u64::MAX => Some(verify(host, tier, manifest, after).await?),
+            _ => None,
+        };
         let mut names = std::mem::take(&mut host.shared().0.lock().suspects);
         names.extend(host.take_suspects());
         if !self.broken.is_empty() {
@@ -179,8 +215,9 @@ impl Losses {
             give_up(host, manifest, self.broken.values().flatten().cloned().collect()).await?;
             self.broken.values_mut().for_each(Vec::clear);
         }
-        host.shared().0.lock().lost = self.count();
-        Ok(if had_lost && self.count() == 0 {
+        let mut progress = host.shared().0.lock();
+        (progress.lost, progress.verified_seq) = (self.count(), verified_seq.or(progress.verified_seq));
+        Ok(if had_lost && self.count() == 0 || verified_seq.is_some() {
             Duration::ZERO
         } else if self.broken.is_empty() {
             IDLE
@@ -208,10 +245,7 @@ impl Losses {
                     continue;
                 }
                 let _turn = host.turn(Some(&manifest.tier)).await;
-                let object = match tier.bucket.get(&manifest.object(piece), None).await {
-                    Err(BucketError::NotFound) => Bytes::new(),
-                    found => found?.0,
-                };
+                let object = fetch(tier, manifest, piece).await?;
                 if host.compute(|| piece.is_intact(key.as_ref(), &object)) {
                     self.broken.remove(&name);
                     continue;

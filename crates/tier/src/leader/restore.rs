@@ -22,7 +22,7 @@ use crate::{Error, names};
 const REQUESTS: (usize, usize) = (16, 2);
 /// Interval of the checks whether the log has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const READ_ONLY: &str = "the stream was restored from a read-only tier";
+pub(crate) const READ_ONLY: &str = "the stream was restored from a read-only tier";
 
 /// The value of the metadata key `RESTORING` for the stream with this `id`.
 #[must_use]
@@ -82,8 +82,7 @@ pub(super) async fn run<H: Host>(host: &H, name: &str, marker: &str, gives_up: b
             "{missing} saved messages are in none of the stream's objects. Drop the lost messages to go on without them"
         )));
     }
-    host.shared().0.lock().unrestored = if gives_up { absent } else { 0 };
-    complete(host, content.state).await
+    complete(host, content.state, if gives_up { absent } else { 0 }).await
 }
 
 /// The number of messages in `runs` that a stream with `stored` messages lacks, although they were saved.
@@ -224,8 +223,9 @@ async fn append(host: &impl Host, mut after: Seq, messages: Vec<Message>) -> Res
     Ok(after)
 }
 
-async fn complete(host: &impl Host, state: StreamState) -> Result<(), Error> {
+async fn complete(host: &impl Host, state: StreamState, dropped: u64) -> Result<(), Error> {
     let mut restored = Box::new(state.clone().into_entry(host.has_earlier_peers()));
+    restored.damaged = dropped;
     let state = Arc::new(state);
     loop {
         let state = Arc::clone(&state);

@@ -164,6 +164,7 @@ impl StreamGroup {
             starts_at_one,
             history,
             restored_ns,
+            damaged,
             // The stream was created with these, or has had entries for them.
             config: _,
             created_ns: _,
@@ -172,7 +173,6 @@ impl StreamGroup {
             consumers: _,
             // These describe the saved messages.
             released: _,
-            damaged: _,
             has_offloaded: _,
         } = state;
         let stream = &mut self.stream;
@@ -192,6 +192,7 @@ impl StreamGroup {
         stream.late_ttls.recover(stream.store.as_ref(), Seq(late_ttl_seq));
         stream.starts_at_one |= starts_at_one;
         stream.history = History::decode(&history).unwrap_or_default();
+        stream.history.unrestored = damaged;
         let (config, stored) = (&stream.config, stream.store.state());
         if restored_ns != 0 && config.mirror.is_none() && !config.sealed {
             // The lost cluster has gone on after its last save, and its clients remember those sequences.

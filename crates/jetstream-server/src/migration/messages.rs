@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use natterjack_formats::archive::Entry;
-use natterjack_formats::filestore::{Block, Found, Index, Keys, Layout, Message, Walk};
+use natterjack_formats::filestore::{Block, Found, Index, Keys, Layout, Message, Record, Walk};
 use natterjack_subject::routable::Routable;
 
 use super::error::NatsStoreError;
@@ -22,6 +22,8 @@ pub struct ReadSummary {
     pub last_seq: u64,
     /// Timestamp of the last message, nanoseconds since 1970.
     pub last_ts_ns: i64,
+    /// Whether the last block ends with bytes that are no record.
+    pub is_cut: bool,
     /// Descriptions of all damage found.
     pub damage: Vec<String>,
 }
@@ -200,7 +202,16 @@ pub(super) fn read_where(
         }
         Ok(())
     };
-    let layout = walk(&numbers, index, is_valid, |number| Ok(blocks.open(number)), visit)?;
+    let mut is_cut = false;
+    let open = |number| {
+        let block = blocks.open(number);
+        if let Some(last) = block.as_ref().filter(|_| numbers.last() == Some(&number)) {
+            is_cut = matches!(last.records().last(), Some(Record::Damaged { .. }));
+        }
+        Ok(block)
+    };
+    let layout = walk(&numbers, index, is_valid, open, visit)?;
+    read.is_cut = is_cut;
     read.last_seq = layout.last_seq();
     read.last_ts_ns = layout.last_ts_ns();
     read.damage = blocks.damage;

@@ -338,3 +338,34 @@ fn an_import_names_what_it_cannot_take_and_takes_the_rest() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_cut_file_is_damage_also_without_an_index() -> Outcome {
+    run_within(LIMIT, async {
+        let folder = tempfile::tempdir()?;
+        let (own, old) = (folder.path().join("own"), folder.path().join("old"));
+        let mut server = launch(None, &own).await?;
+        ask(&server, "STREAM.CREATE.S", json!({"name": "S"})).await?;
+        let jetstream = server.jetstream().await?;
+        patient::fill(&jetstream, "S", 1..=5).await?;
+        let request = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "explicit"}});
+        ask(&server, "CONSUMER.CREATE.S.c", request).await?;
+        patient::take(&jetstream.get_consumer_from_stream("c", "S").await?, 5).await?;
+        server.terminate().await?;
+        carry("export", &own, &old).await?;
+        let block = old.join("jetstream/$G/streams/S/msgs/1.blk");
+        let bytes = std::fs::read(&block)?;
+        for (length, reason) in [
+            (bytes.len() - 9, "any after sequence 4 are lost"),
+            (0, "a consumer has had message 5"),
+        ] {
+            std::fs::write(&block, &bytes[..length])?;
+            let done = import(&[&old], &folder.path().join(length.to_string())).await?;
+            assert!(
+                done.status.code() == Some(1) && done.stdout.contains(reason),
+                "{done:?}"
+            );
+        }
+        Ok(())
+    })
+}

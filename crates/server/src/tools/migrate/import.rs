@@ -483,6 +483,28 @@ fn read_stream(
     };
     let mut read = messages::read(&copy.folder, &copy.name(), &copy.keys, &mut send)
         .map_err(|error| error.to_string())?;
+    if read.is_cut && read.damage.is_empty() {
+        let line = format!(
+            "its last file ends within a message, so any after sequence {} are lost",
+            read.last_seq
+        );
+        read.damage.push(line);
+    }
+    // The consumers of a replicated stream may come from a replica that is further ahead.
+    let is_replicated = copy.meta.as_ref().is_ok_and(|meta| meta.config.num_replicas > 1);
+    let started = consumers
+        .iter()
+        .filter(|(_, state)| state.delivered.consumer > 0 && !is_replicated);
+    let delivered = started.map(|(_, state)| state.delivered.stream).max();
+    if let Some(seq) = delivered.filter(|seq| *seq > read.last_seq) {
+        let line = format!(
+            "a consumer has had message {seq}, but the files end at sequence {}",
+            read.last_seq
+        );
+        read.damage.push(line);
+        // The consumer would skip new messages with these sequences.
+        read.last_seq = seq;
+    }
     let sources = nats_store::sources(&copy.folder).unwrap_or_else(|why| {
         read.damage
             .push(format!("{why}: sources resume after their last stored messages"));

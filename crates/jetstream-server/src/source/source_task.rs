@@ -300,7 +300,6 @@ impl SourceTask<'_> {
                 let page = Page {
                     identity: source.identity().to_owned(),
                     continues: source.continues(),
-                    shared_seq: source.shared_seq(),
                     ..Page::default()
                 };
                 self.store_page(page).await.map(drop)

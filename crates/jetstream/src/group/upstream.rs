@@ -14,6 +14,7 @@ use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::starting_point;
 use crate::history::Note;
+use crate::source::lineage;
 use crate::source::{Mirrored, Next, Page, PageRequest, Start, Upstream, consumer_start};
 use crate::stream::CopyResult;
 use crate::stream::config::tier::check_complete;
@@ -28,11 +29,6 @@ const BUSY_RETRY_DELAY_NS: u64 = 5_000_000;
 /// The [identity](StreamGroup::identity) of a stream that was `created` then.
 pub(super) fn identity_of(created: GoTime) -> String {
     name_hash(&created.to_string(), 8)
-}
-
-/// The part of [`StreamGroup::identity_for`] that names the stream itself.
-pub(super) fn without_ancestor(identity: &str) -> &str {
-    identity.split_once('/').map_or(identity, |(own, _)| own)
 }
 
 impl StreamGroup {
@@ -235,32 +231,17 @@ impl StreamGroup {
     }
 
     /// The identity for a source that has stored `known`. Earlier versions used another hash; a source that stored it
-    /// keeps it, or it would copy everything again.
-    ///
-    /// A restored stream appends the identity of the stream in its backup and that backup's last sequence, each after a
-    /// slash. The source so knows that stream too, should it be restored once more.
+    /// keeps it, or it would copy everything again. A restored stream adds its [ancestor](lineage).
     #[must_use]
     pub fn identity_for(&self, known: &str) -> String {
         let (own, history) = (self.identity(), self.history());
         let former = || name_hash(&format!("{} {}", self.names.stream, self.stream.created.0), 8);
-        if without_ancestor(known) == own || !known.is_empty() && known == former() {
+        if lineage::own(known) == own || !known.is_empty() && known == former() {
             known.to_owned()
         } else if history.restored_from.is_empty() {
             own
         } else {
-            format!("{own}/{}/{}", history.restored_from, history.restored_seq)
-        }
-    }
-
-    /// The sequence up to which this stream is the stream `known`, since it was restored from the backup of that or of its
-    /// ancestor; otherwise 0.
-    pub(crate) fn shared_with(&self, known: &str) -> u64 {
-        let history = self.history();
-        let is_origin = |identity: &str| !identity.is_empty() && identity == history.restored_from;
-        match Vec::from_iter(known.splitn(3, '/'))[..] {
-            [own, ..] if is_origin(own) => history.restored_seq,
-            [_, ancestor, seq] if is_origin(ancestor) => history.restored_seq.min(seq.parse().unwrap_or(0)),
-            _ => 0,
+            lineage::identity(&own, &history.restored_from, history.restored_seq)
         }
     }
 
@@ -365,7 +346,6 @@ impl StreamGroup {
             start: Some(request.start),
             identity,
             continues,
-            shared_seq: self.shared_with(&request.identity),
             behind: before_start,
             ..Page::default()
         };

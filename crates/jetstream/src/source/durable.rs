@@ -8,7 +8,6 @@ use natterjack_jsapi::stream::{Retention, StreamSource};
 use natterjack_jsapi::{ApiError, Nanos, errors};
 use natterjack_subject::names::name_hash;
 
-use super::external::SHARED;
 use super::{Mirrored, PageRequest, Start, index_name};
 use crate::clock::Now;
 use crate::group::StreamGroup;
@@ -142,8 +141,9 @@ impl StreamGroup {
     /// [`MIRRORED`](super::MIRRORED) header, and then any stream passes that continues it.
     ///
     /// # Errors
-    /// The error that nats-server returns, with the actual identity.
+    /// The error that nats-server returns, with the actual identity. 10008 during a restore, whose end completes the identity.
     pub fn check_identity(&self, wanted: &str) -> Result<(), ApiError> {
+        crate::stream::config::tier::check_complete(self.stream().config())?;
         let mut words = wanted.split(' ');
         let wanted = words.next().unwrap_or_default();
         let mirrored = words.next().zip(words.next());
@@ -158,13 +158,7 @@ impl StreamGroup {
         if mirrored.map_or(is_same, |mirrored| self.continues(wanted, mirrored)) {
             return Ok(());
         }
-        // nats-server takes the last word for the identity.
-        Err(errors::consumer_stream_identity_mismatch(
-            match self.shared_with(wanted) {
-                0 => own,
-                seq => format!("{SHARED}{seq}, now {own}"),
-            },
-        ))
+        Err(errors::consumer_stream_identity_mismatch(own))
     }
 }
 

@@ -31,8 +31,6 @@ pub const COPIED: &str = "Natterjack-Copied";
 pub const MIRRORED: &str = "Natterjack-Mirrored";
 /// Header of the response to such a request, if the origin continues the mirror.
 pub const CONTINUES: &str = "Natterjack-Continues";
-/// Precedes [`Page::shared_seq`](super::Page::shared_seq) in the error about another identity.
-pub(super) const SHARED: &str = "restored up to ";
 
 /// The API level that a request requires of the origin's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +100,6 @@ pub struct RemoteSource {
     identity: String,
     /// Whether the origin continues the mirror, if it has said so.
     continues: Option<bool>,
-    shared_seq: u64,
     /// Whether the origin waits for acks.
     acks: bool,
     /// The sequence before the consumer's start, until `take_behind` returns it.
@@ -196,7 +193,6 @@ impl RemoteSource {
             name,
             identity: page_request.identity.clone(),
             continues: None,
-            shared_seq: 0,
             acks: false,
             before_start: None,
             last_consumer_seq: None,
@@ -249,12 +245,6 @@ impl RemoteSource {
     #[must_use]
     pub const fn continues(&self) -> Option<bool> {
         self.continues
-    }
-
-    /// What the origin has told of [`Page::shared_seq`](super::Page::shared_seq).
-    #[must_use]
-    pub const fn shared_seq(&self) -> u64 {
-        self.shared_seq
     }
 
     /// Whether the source's configuration names an existing consumer, which is reset rather than created.
@@ -322,9 +312,6 @@ impl RemoteSource {
                 let (_, other) = error.description.rsplit_once(' ').unwrap_or_default();
                 other.clone_into(&mut self.identity);
                 self.continues = Some(false);
-                let shared = error.description.split_once(SHARED);
-                let shared = shared.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
-                self.shared_seq = shared.unwrap_or(0);
             }
             return Err(error);
         }

@@ -22,6 +22,7 @@
 
 mod durable;
 mod external;
+pub(crate) mod lineage;
 mod upstream;
 
 use natterjack_jsapi::stream::StreamSource;

@@ -8,9 +8,12 @@ use natterjack_subject::transform::Transform;
 use natterjack_subject::{Filter, FilterSet};
 
 use super::index_name;
+use super::lineage;
 use crate::clock::Now;
 use crate::stream::config::texts::check_origin;
 
+/// Number of replaced origins that a source remembers.
+const EARLIER_MAX: usize = 4;
 /// First delay before a missing origin is tried again, nanoseconds.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Longest such delay, nanoseconds.
@@ -91,8 +94,6 @@ pub struct Page {
     pub identity: String,
     /// Whether the origin continues the mirror that has asked, if it has said so. Otherwise its identity decides.
     pub continues: Option<bool>,
-    /// If the origin was restored from a backup of the stream that the request has named, the last sequence of that backup.
-    pub shared_seq: u64,
     /// Sequence before the start of reading; `None` on later pages.
     pub behind: Option<Seq>,
     /// Messages, in order.
@@ -118,6 +119,8 @@ pub(crate) struct Upstream {
     pub(crate) resumed: u64,
     /// The last sequence copied before the origin's identity changed, as by a restore; 0 if it has not changed.
     pub(crate) replaced_at: u64,
+    /// The positions in the latest origins that were replaced, any of which may yet be restored.
+    earlier: Vec<Position>,
     /// Whether the origin of a mirror, when it last answered, was another stream than the one that was copied.
     pub(crate) is_replaced: bool,
     lag: u64,
@@ -164,6 +167,7 @@ impl Upstream {
             last_stored: 0,
             resumed: 0,
             replaced_at: 0,
+            earlier: Vec::new(),
             is_replaced: false,
             lag: 0,
             last_seen_ns: None,
@@ -241,12 +245,14 @@ impl Upstream {
         self.lag = page.pending.saturating_add(page.messages.len() as u64);
         let follows = self.is_mirror || is_same;
         if !follows {
-            self.replaced_at = if page.shared_seq == 0 {
-                self.position.seq
-            } else {
-                0
-            };
-            self.position.seq = self.position.seq.min(page.shared_seq);
+            if self.position.seq > 0 {
+                self.earlier.truncate(EARLIER_MAX - 1);
+                self.earlier.insert(0, self.position.clone());
+            }
+            let copied = |at: &Position| at.seq.min(lineage::shared_seq(&at.identity, &page.identity));
+            let copied = self.earlier.iter().map(copied).max().unwrap_or(0);
+            let last = self.earlier.first().filter(|_| copied == 0);
+            (self.position.seq, self.replaced_at) = (copied, last.map_or(0, |at| at.seq));
             self.resumed = self.position.seq;
             self.before_start = None;
         } else if page.behind.is_some() {

@@ -22,13 +22,14 @@ use prost::Message as _;
 
 pub use self::incoming::FillWait;
 use super::StreamGroup;
-use super::upstream::{identity_of, without_ancestor};
+use super::upstream::identity_of;
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::{DecodedConsumer, clamp_replicas};
 use crate::history::{History, Note};
 use crate::limits::HEADER_BYTES_MAX;
 use crate::restore::{no_room, stored_bytes};
+use crate::source::lineage;
 
 /// Messages packed at a time.
 const PACK_MESSAGES_MAX: usize = 256;
@@ -374,7 +375,7 @@ impl StreamGroup {
     pub fn sources_state(&self) -> Option<SourcesState> {
         let mut positions = self.stream.origins.clone();
         for Position { identity, .. } in positions.values_mut() {
-            identity.truncate(without_ancestor(identity).len());
+            identity.truncate(lineage::own(identity).len());
         }
         (!self.stream.config().sources.is_empty()).then(|| SourcesState {
             next_seq: self.state().last_seq.saturating_add(1),

@@ -220,6 +220,13 @@ fn a_source_copies_no_message_twice_from_an_origin_that_is_restored_again_and_ag
     origin.publish("s.a", "saved");
     let mut expected = vec!["saved".to_owned()];
     for attempt in 1..=3 {
+        // An application declares the stream before the operator restores it.
+        let mut declared = World::new(|_| {});
+        declared.group.stream.created.0 += attempt;
+        if attempt == 3 {
+            declared.publish("s.a", expected.push_mut("early".to_owned()));
+        }
+        copy_all(&mut world, &mut declared);
         let (mut restored, _) = through_backup(&mut origin, SECOND, |_| {});
         restored.group.stream.created.0 += attempt * SECOND.cast_signed();
         restored.publish("s.a", expected.push_mut(format!("new {attempt}")));
@@ -322,4 +329,18 @@ fn an_archived_state_is_checked() {
         state.map(|state| (state.sources.len(), state.restored_ns)),
         Some((0, 0))
     );
+}
+
+#[test]
+fn a_source_learns_no_identity_before_its_origin_is_restored() {
+    let key = natterjack_jsapi::extensions::tier::RESTORING;
+    let mut world = World::new(|_| {});
+    world
+        .group
+        .stream
+        .config
+        .metadata
+        .insert(key.into(), "backup".into());
+    let refused = world.group.check_identity("other").unwrap_err();
+    assert_eq!(refused.err_code, 10008);
 }

@@ -38,6 +38,8 @@ pub(crate) enum Note {
     Origin(String),
     /// The stream was restored from a backup that ends with this sequence.
     Restored(u64),
+    /// This many of the messages that were restored from a tier are dropped as lost.
+    Dropped(u64),
 }
 
 impl Note {
@@ -63,6 +65,10 @@ impl Note {
                 out.push(3);
                 put(&mut out, *last);
             }
+            Self::Dropped(count) => {
+                out.push(4);
+                put(&mut out, *count);
+            }
         }
         out.into()
     }
@@ -83,6 +89,7 @@ impl Note {
             ([VERSION, NOTE, 1], _) => Some(Self::Loss),
             ([VERSION, NOTE, 2], mut rest) => take_text(&mut rest).map(Self::Origin),
             ([VERSION, NOTE, 3], mut rest) => take(&mut rest).map(Self::Restored),
+            ([VERSION, NOTE, 4], mut rest) => take(&mut rest).map(Self::Dropped),
             _ => None,
         }
     }
@@ -105,7 +112,7 @@ pub(crate) struct History {
     /// The end of the gap that precedes the next message, after a restore from a tier; otherwise 0. Until that message the
     /// stream is exactly as it was saved.
     pub(crate) reserved_seq: u64,
-    /// Number of saved messages without which the operator has let the restore from a tier end.
+    /// Number of saved messages that the operator has dropped as lost, during or after a restore from a tier.
     pub(crate) unrestored: u64,
 }
 
@@ -123,6 +130,7 @@ impl History {
             }
             Note::Origin(identity) => self.origin = identity,
             Note::Restored(last) => self.restored_seq = last,
+            Note::Dropped(count) => self.unrestored = self.unrestored.saturating_add(count),
         }
     }
 
@@ -264,7 +272,12 @@ mod tests {
             ..History::default()
         };
         let gaps = (0..20).map(|n| Note::Gap(gap(n)));
-        for note in gaps.chain([Note::Loss, Note::Origin("a b".into()), Note::Restored(5)]) {
+        for note in gaps.chain([
+            Note::Loss,
+            Note::Origin("a b".into()),
+            Note::Restored(5),
+            Note::Dropped(2),
+        ]) {
             let conditional = Command::with_expected_last_seq(Seq(3), &note.encode());
             let skip = matches!(note, Note::Gap(_)).then_some(Command::Skip { last: 99, ts_ns: 0 });
             assert_eq!(

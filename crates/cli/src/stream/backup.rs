@@ -26,8 +26,8 @@ pub(crate) const ARCHIVE: &str = "stream.arc.s2";
 /// Archive file name for nats-server before 2.15.
 pub(crate) const OLD_ARCHIVE: &str = "stream.tar.s2";
 const DEFAULT_CHUNK_BYTES: i64 = 128 * 1024;
-/// A transfer fails if the server sends nothing for this long.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transfer fails if the server sends nothing for this long. It reports an unavailable tier after 30 s.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// `stream backup`.
 pub(crate) async fn save(session: &Session) -> anyhow::Result<()> {

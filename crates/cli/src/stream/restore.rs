@@ -258,7 +258,14 @@ pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     {
         begun = backup.begin(session).await;
     }
-    let subject = begun?;
+    let subject = match begun {
+        Err(error) if is_api_error(&error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code) => {
+            return Err(error.context(format!(
+                "stop the applications that declare stream {name}, and delete it first"
+            )));
+        }
+        begun => begun?,
+    };
     session.out.status(format_args!(
         "Starting restore of Stream {name:?} from file {dir:?}\n"
     ))?;

@@ -153,6 +153,19 @@ fn a_restore_finds_a_corrupt_offloaded_message() {
 }
 
 #[test]
+fn a_restore_counts_the_offloaded_messages_that_were_dropped() {
+    let bucket = tempfile::tempdir().unwrap();
+    save_damaged(bucket.path(), "--local-age 1h", 2);
+    let new = server(bucket.path());
+    assert_has(&fails(&new, "tier restore cold"), &["--drop-lost"]);
+    ok(&new, "str tier P --drop-lost -f");
+    assert_has(
+        &fails(&new, "tier restore cold"),
+        &["$G > P lacks 1 saved message"],
+    );
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_drill_fails_on_a_corrupt_piece() {
     let bucket = tempfile::tempdir().unwrap();

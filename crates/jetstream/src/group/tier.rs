@@ -18,6 +18,7 @@ use prost::Message as _;
 use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::group::{Outcome, StreamGroup, Ticket};
+use crate::history::Note;
 use crate::limits::{IN_FLIGHT_ENTRIES_MAX, UNAPPLIED_BYTES_MAX};
 use crate::stream::value;
 
@@ -79,7 +80,7 @@ impl StreamGroup {
         }
     }
 
-    /// The number of saved messages without which the stream was restored from its tier.
+    /// The number of saved messages that were dropped as lost, during or after a restore from the tier.
     #[must_use]
     pub const fn unrestored(&self) -> u64 {
         self.history().unrestored
@@ -311,6 +312,12 @@ impl natterjack_tier::Stream for StreamGroup {
     }
 
     fn remove(&mut self, runs: &[Range<Seq>]) {
+        let restored_end = (self.manifest().and_then(|manifest| manifest.restored_seq))
+            .map_or(0, |last| last.saturating_add(1));
+        let restored = |run: &Range<Seq>| run.end.0.min(restored_end).saturating_sub(run.start.0);
+        if let (count @ 1.., false) = (runs.iter().map(restored).sum(), self.is_following()) {
+            self.propose_note(&Note::Dropped(count));
+        }
         let (store, mut ranges) = (self.stream.store.as_ref(), Vec::new());
         for run in runs.iter().filter(|_| !self.is_following()) {
             if run.end.0.saturating_sub(run.start.0) <= RANGE_SEQS_MAX {

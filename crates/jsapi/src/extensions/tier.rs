@@ -283,7 +283,7 @@ go_struct! {
         remote_bytes: u64 => "remote_bytes", keep;
         /// Number of messages that `drop_lost` would delete.
         lost: u64 => "lost", omit;
-        /// Number of saved messages that the stream's restore has left out, since they were dropped as lost.
+        /// Number of saved messages that a restored stream lacks, since they were dropped as lost.
         missing: u64 => "missing", omit;
         /// Whether the stream keeps the objects that it was restored from, until [`RestoreRequest::take_over`].
         inherited: bool => "inherited", omit;

@@ -189,7 +189,7 @@ async fn fill<H: Host>(
             host.shared().0.lock().lost =
                 count_within(live, &piece.seqs()).saturating_sub(messages.len() as u64);
             let text = format!(
-                "the object {} is missing or corrupt. Bring it back, or drop the lost messages",
+                "the object {} is missing or corrupt. Bring it back, or drop the lost messages with `stream tier --drop-lost`",
                 piece.name()
             );
             return Err(Error::Other(text));

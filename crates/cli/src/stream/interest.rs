@@ -4,11 +4,13 @@
 //! acknowledged. A later consumer then misses it. So the stream is restored with limits retention, and gets its own back once
 //! it has all its consumers.
 
+use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::request::Restore;
 use natterjack_jsapi::stream::Retention;
 use serde_json::Value;
 
 use super::info;
+use crate::jetstream::listing;
 use crate::session::Session;
 use crate::typed::lenient;
 
@@ -40,5 +42,13 @@ pub(super) async fn resume(session: &Session, name: &str, told: &Value) -> anyho
         metadata.shift_remove(DEFERRED);
     }
     let call = format!("STREAM.UPDATE.{name}");
-    session.api(&call, &config).await.map(drop)
+    session.api(&call, &config).await?;
+    // A consumer without acks removes messages by the retention that its leader has started with.
+    for consumer in listing::consumers(session, name).await?.found {
+        if consumer.config.ack_policy == AckPolicy::None {
+            let call = format!("CONSUMER.LEADER.STEPDOWN.{name}.{}", consumer.name);
+            session.api(&call, &Value::Null).await?;
+        }
+    }
+    Ok(())
 }

@@ -101,7 +101,7 @@ impl Backup {
         let (name, saved) = (&self.name, lenient(&self.request["state"]));
         restored::check(session, name, &self.archive, &saved, &lenient(told)).await?;
         interest::resume(session, name, told).await.with_context(|| {
-            format!("stream {name} is restored, but still has limits retention instead of interest")
+            format!("stream {name} is restored, but its change from limits to interest retention has failed")
         })
     }
 

@@ -74,6 +74,9 @@ fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
         for name in ["fast", "slow"] {
             create_consumer(&before, "I", name, json!({})).await?;
         }
+        let config = json!({"durable_name": "unacked", "ack_policy": "none"});
+        let request = json!({"stream_name": "I", "config": config});
+        ask(&before, "CONSUMER.CREATE.I.unacked", &request).await?;
         publish_all(&before, vec!["I".into(); 5]).await?;
         work(&old[0], ("I", "fast"), 5, |_| true).await?;
         // Its leader places streams only on members whose statistics it has.
@@ -89,6 +92,7 @@ fn a_cluster_moves_to_a_cluster_of_nats_server() -> Outcome {
         assert_eq!(info(&after, "S").await?["config"]["num_replicas"], 3);
         assert_eq!(work(&new[0], ("S", "w"), 1, |_| true).await?, [11]);
         assert_eq!(work(&new[0], ("I", "slow"), 5, |_| true).await?, [1, 2, 3, 4, 5]);
+        work(&new[0], ("I", "unacked"), 5, |_| false).await?;
         has(&after, "I", 0, 5).await
     })
 }

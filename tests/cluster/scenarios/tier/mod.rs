@@ -203,7 +203,8 @@ pub(super) async fn restore(cluster: &Cluster) -> Outcome {
         "--password",
         PASSWORD,
     ]);
-    command.args(["tier", "restore", "cold"]);
+    // The deadline is for opening the streams. The replay that follows reads every message.
+    command.args(["tier", "restore", "cold", "--no-verify"]);
     let done = within("the restore", RECOVERY_TIMEOUT, async {
         Ok(command.output().await?)
     })

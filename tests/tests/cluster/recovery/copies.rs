@@ -158,7 +158,8 @@ async fn turn(client: &Client, round: usize, n: usize) -> Outcome {
 #[test]
 #[ignore = "slow"]
 fn a_new_server_takes_the_list_of_streams_over() -> Outcome {
-    run_within(LIMIT, async {
+    // On a busy machine, the updates alone take two minutes.
+    run_within(LIMIT * 3, async {
         let servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
         configure(&servers[0], "CREATE", json!({"name": "KEPT"})).await?;

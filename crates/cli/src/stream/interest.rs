@@ -1,8 +1,8 @@
 //! Restores a replicated interest stream on nats-server.
 //!
-//! Its followers get the restored consumers one by one while they catch up, and skip each message that those so far have
-//! acknowledged. A later consumer then misses it. So the stream is restored with limits retention, and gets its own back once
-//! it has all its consumers.
+//! Followers create the restored consumers one at a time while they catch up. They drop a message that all existing consumers
+//! have acked, even if a consumer that is created later needs it. So the stream is restored with limits retention, and is
+//! switched to interest retention once all consumers exist.
 
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::request::Restore;

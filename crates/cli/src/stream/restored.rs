@@ -242,7 +242,7 @@ type Need = (ConsumerConfig, u64);
 fn needs(saved: &SavedConsumers, current: Vec<ConsumerInfo>) -> Vec<Need> {
     let need = |info: ConsumerInfo| {
         let (_, state) = saved.get(&info.name)?;
-        // Before its first delivery, a consumer need not show where it starts.
+        // Before its first delivery, a consumer may not report its start sequence.
         let is_known = match info.config.deliver_policy {
             DeliverPolicy::All => true,
             DeliverPolicy::LastPerSubject => false,

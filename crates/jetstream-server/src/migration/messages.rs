@@ -22,7 +22,7 @@ pub struct ReadSummary {
     pub last_seq: u64,
     /// Timestamp of the last message, nanoseconds since 1970.
     pub last_ts_ns: i64,
-    /// Whether the last block ends with bytes that are no record.
+    /// Whether the last block ends with a truncated or corrupt record.
     pub is_cut: bool,
     /// Descriptions of all damage found.
     pub damage: Vec<String>,

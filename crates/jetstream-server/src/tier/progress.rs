@@ -29,7 +29,7 @@ pub(crate) enum TierAction {
     CloseIfUnused,
     /// Stop keeping the objects that the stream was restored from.
     TakeOver,
-    /// See [`natterjack_tier::Shared::verify`]. It is repeated until it is done.
+    /// Check the offloaded messages of a restored stream. The caller polls with this action until `is_done`.
     Verify,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Progress {
     pub(super) missing: Option<NonZeroU64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lost: Option<NonZeroU64>,
-    /// The size of the pieces of a restored stream that offloads.
+    /// Bytes in the bucket, if the stream was restored and has a local limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) offloaded_bytes: Option<NonZeroU64>,
     /// Whether the requested action has succeeded.

@@ -141,7 +141,7 @@ impl StreamGroup {
     /// [`MIRRORED`](super::MIRRORED) header, and then any stream passes that continues it.
     ///
     /// # Errors
-    /// The error that nats-server returns, with the actual identity. 10008 during a restore, whose end completes the identity.
+    /// The error that nats-server returns, with the actual identity. 10008 during a restore, when that is not final.
     pub fn check_identity(&self, wanted: &str) -> Result<(), ApiError> {
         crate::stream::config::tier::check_complete(self.stream().config())?;
         let mut words = wanted.split(' ');

@@ -1,7 +1,7 @@
-//! The identity of a stream that was restored from a backup, from which a source learns how much of it it has copied before.
+//! A stream that was restored from a backup has the identity `<own>/<ancestor>/<last_seq>`. The ancestor is the stream that
+//! was backed up, and `last_seq` is the backup's last sequence.
 //!
-//! It is the stream's own identity, that of its *ancestor* in the backup, and the backup's last sequence, with slashes between
-//! them. A source stores it with its copies, and so also knows the ancestor if that is restored once more.
+//! A source compares this with the identity that it has stored, and skips the messages that it has already copied.
 
 /// The identity of the stream `own`, which has the messages of `ancestor` up to `last_seq`.
 pub(crate) fn identity(own: &str, ancestor: &str, last_seq: u64) -> String {

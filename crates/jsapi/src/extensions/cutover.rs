@@ -15,8 +15,8 @@ const fn is_marked(until: GoTime) -> bool {
     until.0 >= SHIFT_NS && until.0 % MILLISECOND_NS == MARK_NS
 }
 
-/// The `pause_until` that the consumer `config` gets on a closed stream, or `None` if it stays as it is. One without a name or
-/// acks, such as a watcher, is paused only `with_watchers`.
+/// The `pause_until` that the consumer `config` gets on a closed stream, or `None` if it stays as it is. Ephemeral consumers
+/// without acks, such as watchers, are paused only if `with_watchers` is set.
 #[must_use]
 pub fn pause_until(config: &ConsumerConfig, with_watchers: bool, now: GoTime) -> Option<GoTime> {
     // Mirrors and sources have to catch up.

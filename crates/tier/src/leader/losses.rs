@@ -93,7 +93,7 @@ async fn give_up(host: &impl Host, manifest: &Manifest, mut runs: Vec<Range<Seq>
     Err(Error::Interrupted)
 }
 
-/// Returns the object of `piece`, which is empty if it is missing.
+/// Downloads `piece`. A missing object is returned as empty, so that it counts as corrupt.
 async fn fetch(tier: &Tier<impl Bucket>, manifest: &Manifest, piece: &Piece) -> Result<Bytes, Error> {
     match tier.bucket.get(&manifest.object(piece), None).await {
         Err(BucketError::NotFound) => Ok(Bytes::new()),

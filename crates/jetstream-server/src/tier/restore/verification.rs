@@ -1,4 +1,4 @@
-//! Has the leader of a restored stream read its offloaded messages, of which the restore has fetched only the index.
+//! Asks a restored stream's leader to verify its offloaded messages. The restore itself fetches only their index.
 
 use std::time::Instant;
 

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use natterjack_jsapi::extensions::incoming::is_incoming;
-use natterjack_jsapi::extensions::tier::{RESTORING, TIER, TierSettings};
+use natterjack_jsapi::extensions::tier::{TIER, TierSettings, restore_origin};
 use natterjack_store::seeded;
 
 use self::losses::Losses;
@@ -81,11 +81,7 @@ async fn view(host: &impl Host) -> Result<Option<View>, Error> {
             has_lost_manifest,
             name: config.name.clone(),
             wanted,
-            restoring: config
-                .metadata
-                .get(RESTORING)
-                .filter(|_| is_incoming(config))
-                .cloned(),
+            restoring: restore_origin(config).map(str::to_owned),
             is_incoming: is_incoming(config),
             applied: stream.applied(),
             pinned_id_bytes: stream.pinned_id_bytes(),

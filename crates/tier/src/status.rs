@@ -1,7 +1,8 @@
 //! The response to `STREAM.TIER`.
 
-use natterjack_jsapi::extensions::incoming::is_incoming;
-use natterjack_jsapi::extensions::tier::{FAILING, FENCED, OK, RESTORING, TIER, TierSettings, TierStatus};
+use natterjack_jsapi::extensions::tier::{
+    FAILING, FENCED, OK, TIER, TierSettings, TierStatus, restore_origin,
+};
 use natterjack_jsapi::{GoTime, Nanos};
 
 use crate::bucket::without_location;
@@ -34,7 +35,7 @@ impl Shared {
             .unwrap_or_default();
         status.state = if status.error.is_empty() { OK } else { FAILING }.to_owned();
         let config = stream.config();
-        let is_restore = is_incoming(config) && config.metadata.contains_key(RESTORING);
+        let is_restore = restore_origin(config).is_some();
         let Some(manifest) = stream.manifest() else {
             let mut settings = TierSettings::default();
             let _any_name = settings.set(TIER, config.metadata.get(TIER).map_or("", String::as_str));

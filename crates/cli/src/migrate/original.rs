@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use natterjack_jsapi::extensions::incoming::{CLOSED, CLOSED_PREFIX, INCOMING};
-use natterjack_jsapi::extensions::tier::RESTORING;
+use natterjack_jsapi::extensions::tier::restore_origin;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamSource};
 use natterjack_jsapi::{errors, versioning};
 use serde_json::{Map, Value, json};
@@ -157,7 +157,7 @@ impl Original {
 
     /// Whether it is being restored from a tier, which also makes a stream incoming.
     pub(super) fn is_tier_restore(&self) -> bool {
-        self.config().metadata.contains_key(RESTORING)
+        restore_origin(self.config()).is_some()
     }
 
     /// Makes its sources in the same account start after their `positions`, or else after their last copy. That counts for a

@@ -7,8 +7,9 @@ use natterjack_bucket::{ColdReader, Tier};
 use natterjack_config::TierUrl;
 use natterjack_jetstream::{Command, TierSignal};
 use natterjack_jsapi::Nanos;
-use natterjack_jsapi::extensions::incoming::is_incoming;
-use natterjack_jsapi::extensions::tier::{FENCED, OK, RESTORING, TierSettings, TierStatus, offload_obstacle};
+use natterjack_jsapi::extensions::tier::{
+    FENCED, OK, TierSettings, TierStatus, offload_obstacle, restore_origin,
+};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_net::panics::catch_async;
 use natterjack_stream_task::{Job, Reply, Tiering};
@@ -196,10 +197,7 @@ impl Tiering<ServerHost> for TierControl {
                 .as_deref()
                 .is_some_and(|tier| Some(location(tier)) != running.location)
         });
-        let is_restore = || {
-            let config = cx.group.stream().config();
-            is_incoming(config) && config.metadata.contains_key(RESTORING)
-        };
+        let is_restore = || restore_origin(cx.group.stream().config()).is_some();
         if self.0.is_none() && (cx.group.manifest().is_some() || is_restore() || wanted_tier(cx).is_some()) {
             self.start(cx);
         }

@@ -21,6 +21,7 @@ use std::time::Duration;
 use natterjack_text::units::{self, UnitError};
 
 use super::SettingError;
+use super::incoming::is_incoming;
 use super::metadata::is_off;
 use super::reads::ReadMode;
 use crate::json::{Decoding, GoJson, Json, go_struct};
@@ -38,6 +39,13 @@ pub const KEYS: [&str; 3] = [TIER, LOCAL_AGE, LOCAL_BYTES];
 /// Metadata key of a stream that is being restored. Its value is `<id>@<tier>` for an [incoming](super::incoming) stream, and
 /// `backup` for one that a cluster fills from a backup. Only the server sets it.
 pub const RESTORING: &str = "natterjack.restoring";
+
+/// The `<id>@<tier>` that the stream is being restored from, if any.
+#[must_use]
+pub fn restore_origin(config: &StreamConfig) -> Option<&str> {
+    let origin = config.metadata.get(RESTORING)?;
+    is_incoming(config).then_some(origin)
+}
 
 /// API call that takes an optional [`TierRequest`] and returns a [`TierStatus`], before `.<stream>`.
 pub const STREAM_TIER: &str = "STREAM.TIER";

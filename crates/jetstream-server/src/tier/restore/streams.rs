@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::stream::check_restore;
-use natterjack_jsapi::extensions::incoming::{INCOMING, is_incoming};
-use natterjack_jsapi::extensions::tier::{RESTORING, TIER};
+use natterjack_jsapi::extensions::incoming::INCOMING;
+use natterjack_jsapi::extensions::tier::{RESTORING, TIER, restore_origin};
 use natterjack_jsapi::stream::{Discard, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::spawn::run_blocking;
@@ -19,8 +19,7 @@ use crate::{JetStream, JsAccount};
 pub(super) fn all_restoring(jetstream: &JetStream) -> Vec<(Arc<JsAccount>, ListedStream)> {
     let mut found = Vec::new();
     for account in jetstream.accounts() {
-        let streams = StreamDirectory::of(&account)
-            .list(|config| is_incoming(config) && config.metadata.contains_key(RESTORING));
+        let streams = StreamDirectory::of(&account).list(|config| restore_origin(config).is_some());
         found.extend(streams.into_iter().map(|stream| (Arc::clone(&account), stream)));
     }
     found

@@ -45,7 +45,7 @@ fn a_run_with_a_restore_is_repeatable() {
 
 #[test]
 fn each_probe_passes() {
-    for seed in 0..32 {
+    for seed in 0..34 {
         let report = run_in(Mix::Probes, seed, Pace::Steady, false);
         assert_eq!(report.violation, None, "seed {seed}");
     }

@@ -77,7 +77,7 @@ pub async fn update<N: Node>(
             (true, true) => return Err(errors::STREAM_MOVE_AND_SCALE),
             (true, false) => {
                 let needs = reserving(node, &assigned.account, &config);
-                assign(node, assigned, &choose_near(node, cluster, None, &needs).await?).await?
+                assign(node, assigned, &choose_near(node, cluster, &needs).await?).await?
             }
             (false, _) => scale(node, assigned, &config, replicas).await?,
         }

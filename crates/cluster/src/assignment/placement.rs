@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
+use natterjack_store::seeded;
 
 use super::selection::{Candidate, Reasons, Requirements, place};
 use crate::Node;
 use crate::registry::{Assigned, Registry};
-use crate::rpc::{Capacity, ask_all};
+use crate::rpc::{AwaitApplied, Capacity, ask, ask_all};
 
 /// Returns `config` without the cluster in its placement. That constraint applies only when a stream is created or its
 /// placement changes; a later move may take the stream elsewhere.
@@ -29,15 +32,81 @@ pub fn reserving(node: &impl Node, account: &str, config: &StreamConfig) -> Stre
     }
 }
 
+/// What steers the choice of servers, apart from the stream's configuration.
+#[derive(Default)]
+struct Hints<'a> {
+    /// The server of the client that creates the stream.
+    requester: Option<ServerId>,
+    /// Servers that count as offline.
+    silent: &'a [ServerId],
+}
+
+/// Chooses the servers of a stream that is being created, as [`choose_near`] does. `server` is the requester's, if known.
+///
+/// A server with an empty disk cannot tell a stream that was assigned before its first meta entry arrived from one that it has
+/// lost, and would start it after a gap. So this waits for that entry, and chooses again without a server that does not get it.
+///
+/// # Errors
+/// As [`choose`].
+pub async fn choose_for_creation<N: Node>(
+    node: &N,
+    cluster: Option<&str>,
+    server: Option<ServerId>,
+    config: &StreamConfig,
+) -> Result<Vec<ServerId>, ApiError> {
+    let mut silent = Vec::new();
+    loop {
+        let hints = Hints {
+            requester: server,
+            silent: &silent,
+        };
+        let chosen = choose_with(node, cluster, &hints, config).await?;
+        let mut more = await_first_entry(node, &chosen, &silent).await;
+        if more.is_empty() || seeded::has("newcomer-unawaited") {
+            return Ok(chosen);
+        }
+        silent.append(&mut more);
+    }
+}
+
+/// Waits until the first of `chosen`, which bootstraps the group, and a quorum have applied a meta entry. Otherwise returns those
+/// that have not, apart from the `silent` ones.
+async fn await_first_entry<N: Node>(node: &N, chosen: &[ServerId], silent: &[ServerId]) -> Vec<ServerId> {
+    let asked = chosen.iter().filter(|id| !silent.contains(id));
+    let mut replies: FuturesUnordered<_> = asked
+        .map(|id| async move { (*id, ask(node, *id, &AwaitApplied { index: 1 }).await) })
+        .collect();
+    let (mut ready, mut failed) = (Vec::new(), Vec::new());
+    while let Some((id, has_applied)) = replies.next().await {
+        if has_applied == Some(true) {
+            ready.push(id);
+        } else {
+            failed.push(id);
+        }
+        if ready.len() > chosen.len() / 2 && chosen.first().is_some_and(|first| ready.contains(first)) {
+            return Vec::new();
+        }
+    }
+    failed
+}
+
 /// Chooses new servers for a stream. They are in the cluster that its placement names, if any. Otherwise they are in
-/// `cluster`, the requester's, or in another cluster if that has too few. `server` is the requester's server, if known.
+/// `cluster`, the requester's, or in another cluster if that has too few.
 ///
 /// # Errors
 /// As [`choose`].
 pub async fn choose_near<N: Node>(
     node: &N,
     cluster: Option<&str>,
-    server: Option<ServerId>,
+    config: &StreamConfig,
+) -> Result<Vec<ServerId>, ApiError> {
+    choose_with(node, cluster, &Hints::default(), config).await
+}
+
+async fn choose_with<N: Node>(
+    node: &N,
+    cluster: Option<&str>,
+    hints: &Hints<'_>,
     config: &StreamConfig,
 ) -> Result<Vec<ServerId>, ApiError> {
     let has_servers = |cluster: &&str| node.peers().iter().any(|peer| peer.cluster == *cluster);
@@ -45,10 +114,10 @@ pub async fn choose_near<N: Node>(
     let cluster = cluster.filter(has_servers).unwrap_or(&own);
     let placement = config.placement.as_ref();
     let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
-    match choose_in(node, cluster, server, config, &[], &[]).await {
+    match choose_in(node, cluster, hints, config, &[], &[]).await {
         Ok(chosen) => Ok(chosen),
         Err(reasons) if is_named => Err(reasons.error()),
-        Err(reasons) => choose_outside(node, cluster, config, reasons).await,
+        Err(reasons) => choose_outside(node, cluster, hints, config, reasons).await,
     }
 }
 
@@ -65,9 +134,10 @@ pub(crate) async fn choose_for_move<N: Node>(
 ) -> Result<Vec<ServerId>, ApiError> {
     let config = in_any_cluster(config);
     let cluster = cluster_of(node, keep, &[leaving]).unwrap_or_else(|| node.settings().cluster);
-    match choose_in(node, &cluster, None, &config, keep, &[leaving]).await {
+    let hints = Hints::default();
+    match choose_in(node, &cluster, &hints, &config, keep, &[leaving]).await {
         Ok(chosen) => Ok(chosen),
-        Err(reasons) => choose_outside(node, &cluster, &config, reasons).await,
+        Err(reasons) => choose_outside(node, &cluster, &hints, &config, reasons).await,
     }
 }
 
@@ -80,6 +150,7 @@ pub(crate) async fn choose_for_move<N: Node>(
 async fn choose_outside<N: Node>(
     node: &N,
     cluster: &str,
+    hints: &Hints<'_>,
     config: &StreamConfig,
     mut reasons: Reasons,
 ) -> Result<Vec<ServerId>, ApiError> {
@@ -92,7 +163,7 @@ async fn choose_outside<N: Node>(
     // The cluster of a server that was announced but never reached is unknown.
     others.retain(|other| !other.is_empty() && other != cluster);
     for other in &others {
-        match choose_in(node, other, None, config, &[], &[]).await {
+        match choose_in(node, other, hints, config, &[], &[]).await {
             Ok(chosen) => return Ok(chosen),
             Err(more) => reasons.merge(more),
         }
@@ -111,9 +182,10 @@ pub(crate) async fn choose<N: Node>(
     keep: &[ServerId],
     excluded: &[ServerId],
 ) -> Result<Vec<ServerId>, ApiError> {
+    let hints = Hints::default();
     let chosen = match cluster_of(node, keep, excluded) {
-        Some(cluster) => choose_in(node, &cluster, None, &in_any_cluster(config), keep, excluded).await,
-        None => choose_in(node, &node.settings().cluster, None, config, keep, excluded).await,
+        Some(cluster) => choose_in(node, &cluster, &hints, &in_any_cluster(config), keep, excluded).await,
+        None => choose_in(node, &node.settings().cluster, &hints, config, keep, excluded).await,
     };
     chosen.map_err(|reasons| reasons.error())
 }
@@ -136,7 +208,7 @@ fn cluster_of<N: Node>(node: &N, staying: &[ServerId], leaving: &[ServerId]) -> 
 async fn choose_in<N: Node>(
     node: &N,
     cluster: &str,
-    requester: Option<ServerId>,
+    hints: &Hints<'_>,
     config: &StreamConfig,
     keep: &[ServerId],
     excluded: &[ServerId],
@@ -158,9 +230,9 @@ async fn choose_in<N: Node>(
             id: peer.id,
             cluster: peer.cluster,
             tags: peer.tags,
-            is_online: peer.is_online,
+            is_online: peer.is_online && !hints.silent.contains(&peer.id),
             has_jetstream: peer.has_jetstream,
-            has_requester: requester == Some(peer.id),
+            has_requester: hints.requester == Some(peer.id),
         })
         .collect();
     let settings = node.settings();

@@ -113,7 +113,7 @@ async fn replace_removed<N: Node>(node: &N, assigned: &Assigned, cluster: &BTree
         None => {
             let mut config = reserving(node, &assigned.account, &assigned.config);
             config.num_replicas = 1;
-            choose_near(node, None, None, &config).await.ok()?
+            choose_near(node, None, &config).await.ok()?
         }
     };
     assign(node, assigned, &servers).await.map(drop)

@@ -65,7 +65,7 @@ impl MetaDirectory {
         near: Near<'_>,
     ) -> Result<Vec<ServerId>, ApiError> {
         let needs = placement::reserving(&*self.node, &self.account.account.name, config);
-        placement::choose_near(&*self.node, near.cluster, near.server, &needs).await
+        placement::choose_for_creation(&*self.node, near.cluster, near.server, &needs).await
     }
 
     /// Creates a stream on `members`, or fails with `name_in_use`. Its group is the index of this log entry.

@@ -7,7 +7,7 @@ const fn probed(name: &'static str, description: &'static str) -> Mutant {
     Mutant {
         mix: Mix::Probes,
         // Twenty turns of each probe.
-        ..detected(name, 320, description)
+        ..detected(name, 340, description)
     }
 }
 
@@ -126,5 +126,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     probed(
         "lost-ids-kept",
         "a leader that lost a message still reports it as a duplicate",
+    ),
+    probed(
+        "newcomer-unawaited",
+        "a stream is created on an empty server before that has heard from the meta leader",
     ),
 ];

@@ -39,7 +39,7 @@ pub(crate) async fn create_with(world: &World, mut config: StreamConfig) -> Opti
     let cluster = world.machine(world.any_server()).cluster;
     for replicas in (1..=config.num_replicas).rev() {
         config.num_replicas = replicas;
-        if let Ok(servers) = placement::choose_near(&*leader, Some(cluster), None, &config).await {
+        if let Ok(servers) = placement::choose_near(&*leader, Some(cluster), &config).await {
             let assigned = Assigned::new(ACCOUNT, leader.wall_clock(), config, &servers);
             return deletion::create(&*leader, assigned, errors::STREAM_NAME_EXIST)
                 .await

@@ -20,7 +20,7 @@ mod watcher;
 use std::error::Error;
 use std::sync::Arc;
 
-use self::servers::{late_replica, missed_promotion, removal, rollback};
+use self::servers::{late_replica, missed_promotion, newcomer, removal, rollback};
 use crate::checks::Checks;
 
 /// The error is a violation, or a failure that a probe does not expect.
@@ -44,10 +44,11 @@ enum Probe {
     Removal,
     MissedPromotion,
     LostId,
+    Newcomer,
 }
 
 /// Seeds take turns.
-const TURNS: [Probe; 16] = [
+const TURNS: [Probe; 17] = [
     Probe::Handover,
     Probe::Reads,
     Probe::Deletion,
@@ -64,6 +65,7 @@ const TURNS: [Probe; 16] = [
     Probe::Removal,
     Probe::MissedPromotion,
     Probe::LostId,
+    Probe::Newcomer,
 ];
 
 pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
@@ -78,6 +80,7 @@ pub(crate) async fn run(checks: &Arc<Checks>, seed: u64) {
         Probe::Removal => return removal::run(checks).await,
         Probe::MissedPromotion => return missed_promotion::run(checks).await,
         Probe::LostId => return lost_id::run(checks).await,
+        Probe::Newcomer => return newcomer::run(checks).await,
         Probe::DamagedKey => damaged_key::run(),
         Probe::LostEnd => lost_end::run(),
         Probe::Stranger => stranger::run(),

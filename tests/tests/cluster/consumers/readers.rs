@@ -111,22 +111,28 @@ async fn create_bucket(client: &Client) -> Outcome {
     Ok(())
 }
 
-/// Makes the stream's leader step down, and returns the indexes of that server and of the next leader.
-async fn step_down(client: &Client) -> Outcome<(usize, usize)> {
-    let leader = async || {
-        let info = patient::api(client, "STREAM.INFO.S", "").await?;
-        Outcome::Ok((0..3).find(|n| info["cluster"]["leader"] == format!("n{}", n + 1)))
-    };
-    let before = eventually("a leader", LIMIT, &leader).await?;
+async fn leader(client: &Client) -> Outcome<Option<usize>> {
+    let info = patient::api(client, "STREAM.INFO.S", "").await?;
+    Ok((0..3).find(|n| info["cluster"]["leader"] == format!("n{}", n + 1)))
+}
+
+/// Makes the stream's leader, the server with the index `before`, step down. Returns the index of the next one.
+async fn replace_leader(client: &Client, before: usize) -> Outcome<usize> {
     // A repeated request would make the next leader step down too.
     let request = async_nats::Request::new().timeout(Some(LIMIT));
     client
         .send_request("$JS.API.STREAM.LEADER.STEPDOWN.S", request)
         .await?;
-    let after = eventually("another leader", LIMIT, || async {
-        Ok(leader().await?.filter(|now| *now != before))
-    });
-    Ok((before, after.await?))
+    eventually("another leader", LIMIT, || async {
+        Ok(leader(client).await?.filter(|now| *now != before))
+    })
+    .await
+}
+
+/// Makes the stream's leader step down, and returns the indexes of that server and of the next leader.
+async fn step_down(client: &Client) -> Outcome<(usize, usize)> {
+    let before = eventually("a leader", LIMIT, || leader(client)).await?;
+    Ok((before, replace_leader(client, before).await?))
 }
 
 #[test]
@@ -153,8 +159,10 @@ fn a_watcher_gets_its_overwritten_initial_values_if_the_first_choice_of_leader_h
         let (first, second) = step_down(&servers[0].client().await?).await?;
         let (client, third) = (servers[second].client().await?, &servers[3 - first - second]);
         overwrite_initial_values(&client).await?;
+        // It still counts as online for a second. Since it lacks a message, the transfer passes it over without an election.
         third.signal(Signal::STOP)?;
-        step_down(&client).await?;
+        patient::publish(&client, "S.7", &[], "later".into()).await?;
+        replace_leader(&client, second).await?;
         third.signal(Signal::CONT)?;
         expect_initial_values(&client).await
     })

@@ -5,6 +5,7 @@
 //! stream's leader, and then commits the real config. If a step fails, or the stream's leader changes, the stream is
 //! deleted. A crash of the meta leader leaves the partly filled stream with its placeholder config.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -24,6 +25,8 @@ use natterjack_peers::{PeerRequest, Topic};
 use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::backup::admission::Restore;
 use crate::backup::restore::{Rest, RestoreTarget, restore_archive};
@@ -36,6 +39,8 @@ use crate::reconcile::node::ClusterNode;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to reach that leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Time after which the leader replies that it is still storing a chunk. Well within the timeout of a request.
+const PENDING_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of messages after which a chunk is sent.
 const CHUNK_BYTES: usize = 4 << 20;
 
@@ -70,6 +75,12 @@ struct ArchiveChunk {
     /// With `is_end`: [`Rest::state`].
     #[prost(bytes = "vec", tag = "5")]
     state: Vec<u8>,
+    /// Whether the sender understands [`ChunkReply::is_pending`]. Version 0.1.3 does not.
+    #[prost(bool, tag = "6")]
+    may_be_pending: bool,
+    /// Has no content, and asks for the result of the pending chunk.
+    #[prost(bool, tag = "7")]
+    is_poll: bool,
 }
 
 /// The reply to an [`ArchiveChunk`].
@@ -78,6 +89,9 @@ struct ChunkReply {
     /// The API error as JSON; empty on success.
     #[prost(string, tag = "1")]
     error: String,
+    /// Whether the chunk is still being stored. Many consumers or a slow disk can take longer than a request may.
+    #[prost(bool, tag = "2")]
+    is_pending: bool,
 }
 
 /// The stream being restored, on whichever server leads it.
@@ -88,9 +102,28 @@ struct RemoteTarget<'a> {
 }
 
 impl RemoteTarget<'_> {
-    /// Sends a chunk to the stream's leader. Fails if the leader has changed, since the new one may lack earlier
-    /// chunks.
-    async fn send_chunk(&self, chunk: ArchiveChunk) -> Result<(), ApiError> {
+    /// Sends a chunk to the stream's leader, and waits until it is stored.
+    async fn send_chunk(&self, mut chunk: ArchiveChunk) -> Result<(), ApiError> {
+        chunk.may_be_pending = true;
+        let mut reply = self.ask_leader(chunk).await?;
+        while reply.is_pending {
+            let poll = ArchiveChunk {
+                group: self.assigned.group,
+                may_be_pending: true,
+                is_poll: true,
+                ..ArchiveChunk::default()
+            };
+            reply = self.ask_leader(poll).await?;
+        }
+        if reply.error.is_empty() {
+            return Ok(());
+        }
+        let error: Result<ApiErrorJson, _> = json::from_slice(reply.error.as_bytes());
+        Err(error.map_or(errors::BAD_REQUEST, ApiError::from))
+    }
+
+    /// Fails if the leader has changed, since the new one may lack earlier chunks.
+    async fn ask_leader(&self, chunk: ArchiveChunk) -> Result<ChunkReply, ApiError> {
         let body = Bytes::from(chunk.encode_to_vec());
         let started_at = Instant::now();
         loop {
@@ -108,12 +141,7 @@ impl RemoteTarget<'_> {
                     continue;
                 };
                 *self.leader.lock() = Some(server);
-                let reply = ChunkReply::decode(encoded_reply).map_err(errors::stream_restore)?;
-                if reply.error.is_empty() {
-                    return Ok(());
-                }
-                let error: Result<ApiErrorJson, _> = json::from_slice(reply.error.as_bytes());
-                return Err(error.map_or(errors::BAD_REQUEST, ApiError::from));
+                return ChunkReply::decode(encoded_reply).map_err(errors::stream_restore);
             }
             if known_leader.is_some() || started_at.elapsed() > LEADER_TIMEOUT {
                 return Err(errors::stream_restore("the stream has lost its leader"));
@@ -165,13 +193,14 @@ impl RestoreTarget for RemoteTarget<'_> {
             is_end: true,
             last: last_seq,
             state,
+            ..ArchiveChunk::default()
         };
         self.send_chunk(chunk).await
     }
 }
 
 impl ArchiveChunk {
-    async fn apply_to(self, replica: &OpenReplica) -> Result<(), ApiError> {
+    async fn apply_to(self, replica: OpenReplica) -> Result<(), ApiError> {
         if self.is_end {
             let consumers = self.items.into_iter();
             let consumers =
@@ -194,23 +223,56 @@ impl ArchiveChunk {
     }
 }
 
+/// The tasks that store a chunk whose reply was pending, by group.
+#[derive(Default)]
+struct PendingChunks(Mutex<BTreeMap<u64, JoinHandle<Result<(), ApiError>>>>);
+
+impl PendingChunks {
+    /// Stores `chunk` in a stream that this server leads.
+    async fn store(&self, node: &ClusterNode, chunk: ArchiveChunk) -> io::Result<ChunkReply> {
+        let (group, may_be_pending) = (chunk.group, chunk.may_be_pending);
+        // A restore that fails deletes its stream, and polls no more.
+        self.0
+            .lock()
+            .retain(|group, _| node.local_replicas.get(*group).is_some());
+        let replica = node.local_replicas.get(group).filter(OpenReplica::leads);
+        let replica = replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
+        let mut task = if chunk.is_poll {
+            let pending = self.0.lock().remove(&group);
+            pending.ok_or_else(|| io::Error::other("no chunk is pending"))?
+        } else {
+            tokio::spawn(chunk.apply_to(replica))
+        };
+        let mut reply = ChunkReply::default();
+        let stored = match timeout(PENDING_AFTER, &mut task).await {
+            Ok(stored) => stored,
+            Err(_) if may_be_pending => {
+                self.0.lock().insert(group, task);
+                reply.is_pending = true;
+                return Ok(reply);
+            }
+            Err(_) => task.await,
+        };
+        if let Err(why) = stored? {
+            let mut error = Vec::new();
+            why.encode(&mut error);
+            reply.error = String::from_utf8_lossy(&error).into_owned();
+        }
+        Ok(reply)
+    }
+}
+
 /// Registers the handler that stores archive chunks in the streams that this server leads.
 pub(crate) fn register_restore_handler(node: &Arc<ClusterNode>) {
-    let weak = Arc::downgrade(node);
+    let (weak, pending) = (Arc::downgrade(node), Arc::new(PendingChunks::default()));
     let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
-        let node = Weak::clone(&weak);
+        let (node, pending) = (Weak::clone(&weak), Arc::clone(&pending));
         Box::pin(async move {
             let chunk = ArchiveChunk::decode(body).map_err(io::Error::other)?;
-            let node = node.upgrade();
-            let replica =
-                node.and_then(|node| node.local_replicas.get(chunk.group).filter(OpenReplica::leads));
-            let replica = replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
-            let mut error = Vec::new();
-            if let Err(why) = chunk.apply_to(&replica).await {
-                why.encode(&mut error);
-            }
-            let error = String::from_utf8_lossy(&error).into_owned();
-            Ok(ChunkReply { error }.encode_to_vec().into())
+            let node = node
+                .upgrade()
+                .ok_or_else(|| io::Error::other("this server is stopping"))?;
+            Ok(pending.store(&node, chunk).await?.encode_to_vec().into())
         })
     };
     node.peers.register_handler(Topic::Restore, Box::new(handler));

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, cluster, patient, restore, run_within, settled, snapshot};
+use natterjack_tests::{
+    Outcome, Server, StallingDisk, cluster, cluster_of, eventually, patient, restore, run_within, settled,
+    snapshot,
+};
 use serde_json::json;
 
 #[test]
@@ -74,6 +77,42 @@ fn nobody_reads_or_changes_a_stream_before_its_restore_has_ended() -> Outcome {
         assert_eq!(restored["state"]["messages"], 1, "{restored}");
         let info = patient::api(&client, "CONSUMER.INFO.S.c", "").await?;
         assert_eq!(info["config"]["description"], "saved", "{info}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_outlasts_the_timeout_of_a_request_between_servers() -> Outcome {
+    let limit = Duration::from_secs(240);
+    run_within(limit, async {
+        let disks = [StallingDisk::new()?, StallingDisk::new()?, StallingDisk::new()?];
+        let servers = cluster_of(disks.iter().map(StallingDisk::options).collect(), "", "").await?;
+        let client = servers[0].client().await?;
+        patient::api(&client, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        patient::publish(&client, "S", &[], "old".into()).await?;
+        // Storing these takes long enough for the disks to stall meanwhile.
+        for n in 0..50 {
+            let request = json!({"stream_name": "S", "config": {"durable_name": format!("c{n}")}});
+            patient::api(&client, &format!("CONSUMER.CREATE.S.c{n}"), &request.to_string()).await?;
+        }
+        let (asked, archive) = snapshot(&client).await?;
+        patient::delete(&client, "S").await?;
+
+        let elections = || -> Outcome<usize> {
+            let count = |server: &Server| Ok(server.log()?.matches("new stream leader").count());
+            servers.iter().map(count).sum()
+        };
+        let before = elections()?;
+        let stall = async {
+            let is_elected = || async { Ok((elections()? > before).then_some(())) };
+            eventually("a leader of the restored stream", limit, is_elected).await?;
+            disks.iter().try_for_each(StallingDisk::stall)?;
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            disks.iter().try_for_each(StallingDisk::resume)
+        };
+        let (restored, ()) = tokio::try_join!(restore(&client, &asked, &archive), stall)?;
+        assert_eq!(restored["state"]["consumer_count"], 50, "{restored}");
         Ok(())
     })
 }

@@ -2,8 +2,9 @@
 //!
 //! Followers create the restored consumers one at a time while they catch up. They drop a message that all existing consumers
 //! have acked, even if a consumer that is created later needs it. So the stream is restored with limits retention, and is
-//! switched to interest retention once all consumers exist.
+//! switched to interest retention once all consumers exist. Nothing can update a sealed stream, so that is sealed only then.
 
+use anyhow::ensure;
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::request::Restore;
 use natterjack_jsapi::stream::Retention;
@@ -16,18 +17,16 @@ use crate::typed::lenient;
 
 /// Metadata key of a stream that is yet to get interest retention, so that a repeated command can finish its restore.
 const DEFERRED: &str = "restore.retention";
+/// The value of [`DEFERRED`] for a stream that is also yet to be sealed.
+const SEALED: &str = "interest, sealed";
 
 /// Changes the body of a `STREAM.RESTORE` for nats-server, if its stream is at risk.
 pub(super) fn defer(request: &mut Value) {
     let Restore { config, state, .. } = lenient(request);
-    // Nothing can update a sealed stream.
-    if config.retention == Retention::Interest
-        && config.num_replicas > 1
-        && state.consumer_count > 1
-        && !config.sealed
-    {
+    if config.retention == Retention::Interest && config.num_replicas > 1 && state.consumer_count > 1 {
         request["config"]["retention"] = "limits".into();
-        request["config"]["metadata"][DEFERRED] = "interest".into();
+        request["config"]["sealed"] = false.into();
+        request["config"]["metadata"][DEFERRED] = if config.sealed { SEALED } else { "interest" }.into();
     }
 }
 
@@ -37,12 +36,18 @@ pub(super) async fn resume(session: &Session, name: &str, told: &Value) -> anyho
         return Ok(());
     }
     let mut config = info(session, name).await?["config"].take();
+    let is_sealed = config["metadata"][DEFERRED] == SEALED;
     config["retention"] = "interest".into();
+    config["sealed"] = is_sealed.into();
     if let Some(metadata) = config["metadata"].as_object_mut() {
         metadata.shift_remove(DEFERRED);
     }
     let call = format!("STREAM.UPDATE.{name}");
-    session.api(&call, &config).await?;
+    let updated = session.api(&call, &config).await?;
+    ensure!(
+        !is_sealed || updated["state"]["last_seq"] == told["state"]["last_seq"],
+        "it took new messages before it was sealed again; delete it to restore the backup again"
+    );
     // A consumer without acks removes messages by the retention that its leader has started with.
     for consumer in listing::consumers(session, name).await?.found {
         if consumer.config.ack_policy == AckPolicy::None {

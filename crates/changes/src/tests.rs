@@ -130,8 +130,9 @@ fn the_backup_goes_with_the_stream_or_its_tier() {
     for (old, new) in [(&cold, &plain), (&none, &none), (&plain, &none), (&none, &cold)] {
         assert!(edit(old, new).is_harmless(), "{old} to {new}");
     }
-    for (state, effects) in [("ok", 1), ("fenced", 0)] {
-        let by_policy = Tiered(json!({"tier": "cold", "state": state, "error": "why"}));
+    for (state, inherited, effects) in [("ok", false, 1), ("fenced", false, 0), ("failing", true, 0)] {
+        let by_policy =
+            Tiered(json!({"tier": "cold", "state": state, "error": "why", "inherited": inherited}));
         assert_eq!(
             now(stream::edit(&by_policy, &info(&plain), &none)).effects.len(),
             effects

@@ -23,7 +23,7 @@ async fn owned_tier(api: &impl Api, config: &StreamConfig) -> Option<String> {
     let Some(status) = response.and_then(|response| parse::<TierStatus>(&response).ok()) else {
         return own_tier(config).flatten();
     };
-    let keeps_objects = status.state == FENCED || status.activity == "restoring";
+    let keeps_objects = status.state == FENCED || status.inherited || status.activity == "restoring";
     (!status.tier.is_empty() && !keeps_objects).then_some(status.tier)
 }
 

@@ -1,7 +1,9 @@
 //! `import` and `export`: converts the store directory of a stopped server, by running the same command of
 //! `natterjack-server`.
 
+use std::env;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, anyhow};
@@ -13,7 +15,10 @@ use crate::session::Session;
 pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
     let args = &session.args;
     let to = args.require("to")?;
-    let program = Server::program().ok_or_else(|| {
+    // The search ends at nats-server, which would ignore the command and start.
+    let is_ours =
+        |program: &PathBuf| env::var_os("NATTERJACK_SERVER").is_some() || !program.ends_with("nats-server");
+    let program = Server::program().filter(is_ours).ok_or_else(|| {
         anyhow!("no natterjack-server next to this program or in PATH; set NATTERJACK_SERVER to its path")
     })?;
     let mut command = Command::new(&program);

@@ -172,7 +172,7 @@ pub fn consumers(
                 continue;
             }
         };
-        // An unused consumer may have no state file.
+        // An unused consumer of a replicated stream may have no state file.
         let state = match fs::read(folder.join("o.dat")) {
             Ok(file) if !file.is_empty() => match key {
                 Some(key) => key.open(&file).and_then(|file| ConsumerState::read(&file)),
@@ -187,6 +187,12 @@ pub fn consumers(
         }
     }
     (consumers, damage)
+}
+
+/// Whether `consumer` of the stream in `folder` has a state file. Without replication nats-server writes one at its creation.
+pub fn has_state(folder: &Path, consumer: &str) -> bool {
+    let file = folder.join("obs").join(consumer).join("o.dat");
+    file.metadata().is_ok_and(|file| file.len() > 0)
 }
 
 /// Reads a stream's positions in its sources. The file exists only for a stream with sources, and may be missing after

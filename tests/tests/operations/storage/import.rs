@@ -340,7 +340,7 @@ fn an_import_names_what_it_cannot_take_and_takes_the_rest() -> Outcome {
 }
 
 #[test]
-fn a_cut_file_is_damage_also_without_an_index() -> Outcome {
+fn a_cut_or_empty_file_is_damage_also_without_an_index() -> Outcome {
     run_within(LIMIT, async {
         let folder = tempfile::tempdir()?;
         let (own, old) = (folder.path().join("own"), folder.path().join("old"));
@@ -353,14 +353,15 @@ fn a_cut_file_is_damage_also_without_an_index() -> Outcome {
         patient::take(&jetstream.get_consumer_from_stream("c", "S").await?, 5).await?;
         server.terminate().await?;
         carry("export", &own, &old).await?;
-        let block = old.join("jetstream/$G/streams/S/msgs/1.blk");
-        let bytes = std::fs::read(&block)?;
-        for (length, reason) in [
-            (bytes.len() - 9, "any after sequence 4 are lost"),
-            (0, "a consumer has had message 5"),
+        let stream = old.join("jetstream/$G/streams/S");
+        for (file, cut, reason) in [
+            ("msgs/1.blk", 9, "any after sequence 4 are lost"),
+            ("msgs/1.blk", usize::MAX, "a consumer has had message 5"),
+            ("obs/c/o.dat", usize::MAX, "consumer c has lost its state"),
         ] {
-            std::fs::write(&block, &bytes[..length])?;
-            let done = import(&[&old], &folder.path().join(length.to_string())).await?;
+            let bytes = std::fs::read(stream.join(file))?;
+            std::fs::write(stream.join(file), &bytes[..bytes.len().saturating_sub(cut)])?;
+            let done = import(&[&old], &folder.path().join(reason)).await?;
             assert!(
                 done.status.code() == Some(1) && done.stdout.contains(reason),
                 "{done:?}"

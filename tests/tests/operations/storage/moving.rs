@@ -4,8 +4,8 @@
 use async_nats::Client;
 use async_nats::jetstream::kv;
 use natterjack_tests::{
-    Options, Outcome, Server, api, eventually, finish, free_ports, joined, led, patient, run_within,
-    server_binary,
+    Finished, Options, Outcome, Server, api, eventually, finish, free_ports, joined, led, patient,
+    run_within, server_binary,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -180,6 +180,12 @@ pub(super) async fn carry(command: &str, from: &Path, to: &Path) -> Outcome<Stri
     } else {
         Err(format!("{command}: {}\n{said}", done.status).into())
     }
+}
+
+/// Runs `export`, which may report that something is missing.
+async fn export(from: &Path, to: &Path) -> Outcome<Finished> {
+    let (from, to) = (from.display().to_string(), to.display().to_string());
+    finish(&server_binary()?, &["export", &from, "--to", &to]).await
 }
 
 fn same(before: &[Value], after: &[Value]) {
@@ -446,17 +452,16 @@ fn streams_move_out_of_stopped_clusters() -> Outcome {
                         "{}",
                         checked.stdout
                     );
-                    let said = carry("export", &place("n"), &place("theirs")).await?;
+                    let done = export(&place("n"), &place("theirs")).await?;
+                    let said = done.stdout;
                     assert!(
                         said.contains("PLAIN: 33 messages, 1 consumer, last sequence 47")
                             && said.contains("Other servers of the cluster may have later messages"),
                         "{said}"
                     );
-                    assert_ne!(
-                        said.contains("SINGLE: 5 messages"),
-                        said.contains("SINGLE: on other servers of the cluster only"),
-                        "{said}"
-                    );
+                    let is_whole = done.status.success();
+                    assert_eq!(is_whole, said.contains("SINGLE: 5 messages"), "{said}");
+                    assert_ne!(is_whole, said.contains("SINGLE\n  is left out"), "{said}");
                     place("theirs")
                 };
                 let done = import(&[&theirs], &place("ours")).await?;
@@ -527,7 +532,7 @@ fn killed_members_keep_the_messages_of_their_logs() -> Outcome {
         for follower in (0..3).filter(|number| *number != leader) {
             servers[follower].kill().await?;
         }
-        let said = carry("export", &store, &dir.path().join("theirs")).await?;
+        let said = export(&store, &dir.path().join("theirs")).await?.stdout;
         assert!(
             said.contains("PLAIN: 38 messages, 1 consumer, last sequence 52")
                 && said.contains("may never have been acknowledged"),

@@ -10,7 +10,7 @@ use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::raft_state::{AssignedStream, RaftState};
 use natterjack_jsapi::stream::Storage;
 
-use super::{Report, display_name};
+use super::{Report, STORED_ELSEWHERE, display_name};
 
 /// How a copy of a stream relates to the cluster's latest meta state.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl Cluster {
             if !found.contains(key) && reported.insert(key) {
                 let why = match assigned.stream.config.storage {
                     Storage::Memory => "it is a memory stream, which `natterjack migrate` can move",
-                    Storage::File => "it is stored on other servers only",
+                    Storage::File => STORED_ELSEWHERE,
                 };
                 report.left_out(&display_name(&key.0, &key.1), why);
             }

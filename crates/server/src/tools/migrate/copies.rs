@@ -205,7 +205,7 @@ impl Chosen {
             let why = if consumer.config.mem_storage {
                 "it is a memory consumer"
             } else {
-                "it is stored on other servers only"
+                super::STORED_ELSEWHERE
             };
             if !consumer.config.durable_name.is_empty() {
                 left_out.insert(name.clone(), why.to_owned());

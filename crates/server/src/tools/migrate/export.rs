@@ -18,8 +18,8 @@ use natterjack_text::{plural, thousands};
 use tokio::task::spawn_blocking;
 
 use super::{
-    Args, MigrateError, Report, display_name, is_same_folder, new_host, read_catalog, replicas_notice,
-    start_host, store_dir,
+    Args, MigrateError, Report, STORED_ELSEWHERE, display_name, is_same_folder, new_host, read_catalog,
+    replicas_notice, start_host, store_dir,
 };
 
 /// Bounds of the block size. nats-server frees disk space in whole blocks.
@@ -173,9 +173,8 @@ impl<'a> Export<'a> {
             self.report.left_out("A replica", why);
         }
         for (account, name) in found.remote {
-            let title = display_name(&account, &name);
             self.report
-                .line(format_args!("{title}: on other servers of the cluster only"));
+                .left_out(&display_name(&account, &name), STORED_ELSEWHERE);
         }
         if has_others {
             self.report.line(

@@ -505,6 +505,13 @@ fn read_stream(
         // The consumer would skip new messages with these sequences.
         read.last_seq = seq;
     }
+    for (meta, _) in &consumers {
+        if !is_replicated && !nats_store::has_state(&copy.folder, &meta.name) {
+            let name = meta.name.escape_debug();
+            read.damage
+                .push(format!("consumer {name} has lost its state, and starts again"));
+        }
+    }
     let sources = nats_store::sources(&copy.folder).unwrap_or_else(|why| {
         read.damage
             .push(format!("{why}: sources resume after their last stored messages"));

@@ -38,6 +38,7 @@ const CLEAN: u8 = 0;
 const DAMAGED: u8 = 1;
 /// Exit status: nothing was migrated.
 const FAILED: u8 = 2;
+const STORED_ELSEWHERE: &str = "it is stored on other servers only";
 
 const SYNC_INTERVAL_NS: u64 = 1_000_000_000;
 

@@ -182,8 +182,8 @@ pub(crate) async fn install_snapshot<N: Node>(node: &N, needed: NeedsSnapshot) -
         state.step_down();
         // The next member's first contact is later, and streams that are created until then would seem to predate the start.
         if let Some(commit) = driver.member().first_commit() {
-            let term = driver.member().status().term;
-            state.first_contact.get_or_insert((term, commit.max(at.0)));
+            let contact = (driver.member().status().term, commit.max(at.0));
+            state.first_contact.get_or_insert(contact);
         }
         driver.detach()
     };

@@ -121,13 +121,30 @@ impl Backup {
         if let Some(lost) = request.pointer_mut("/state/lost").and_then(Value::as_object_mut) {
             lost.shift_remove("gaps");
         }
-        let response = session
+        let response = match session
             .api(&format!("STREAM.RESTORE.{}", self.name), &request)
-            .await?;
+            .await
+        {
+            Ok(response) => response,
+            Err(error) => return Err(self.explain(session, error).await),
+        };
         let subject = response["deliver_subject"].as_str();
         Ok(subject
             .context("the server's response has no deliver subject")?
             .to_owned())
+    }
+
+    /// Adds the remedy if the name is taken although there is no such stream. A cluster of nats-server keeps the name of a failed
+    /// restore until it is deleted.
+    async fn explain(&self, session: &Session, error: anyhow::Error) -> anyhow::Error {
+        let is_missing = |error: anyhow::Error| is_api_error(&error, STREAM_NOT_FOUND.err_code);
+        if !is_name_taken(&error) || !info(session, &self.name).await.is_err_and(is_missing) {
+            return error;
+        }
+        error.context(format!(
+            "an earlier restore has the name; if that was interrupted, run `natterjack stream rm '{}' --force`",
+            self.name
+        ))
     }
 
     /// Returns the last response, which has the info of the stream.
@@ -199,6 +216,10 @@ pub(crate) const fn spans_gap(state: &StreamState) -> bool {
     state.messages > 0 && state.num_deleted > 1 << 40
 }
 
+fn is_name_taken(error: &anyhow::Error) -> bool {
+    is_api_error(error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code)
+}
+
 /// Changes with each reconnect. A response is not sent again after one.
 fn connection_number(client: &Client) -> u64 {
     client.statistics().connects.load(Ordering::Relaxed)
@@ -251,21 +272,18 @@ pub(crate) async fn one(session: &Session) -> anyhow::Result<()> {
     let dir = session.args.require("file")?;
     let backup = Backup::open(session, Path::new(dir))?;
     let (name, mut begun) = (&backup.name, backup.begin(session).await);
-    if let Err(error) = &begun
-        && is_api_error(error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code)
+    if begun.as_ref().is_err_and(is_name_taken)
         && let Ok(info) = info(session, name).await
-        && backup.displaces(session, &info).await?
     {
-        begun = backup.begin(session).await;
+        begun = if backup.displaces(session, &info).await? {
+            backup.begin(session).await
+        } else {
+            begun.with_context(|| {
+                format!("stop the applications that declare stream {name}, and delete it first")
+            })
+        };
     }
-    let subject = match begun {
-        Err(error) if is_api_error(&error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code) => {
-            return Err(error.context(format!(
-                "stop the applications that declare stream {name}, and delete it first"
-            )));
-        }
-        begun => begun?,
-    };
+    let subject = begun?;
     session.out.status(format_args!(
         "Starting restore of Stream {name:?} from file {dir:?}\n"
     ))?;
@@ -352,12 +370,7 @@ async fn restore_when_free(session: &Session, dir: &Path) -> anyhow::Result<bool
     let deadline = Instant::now() + RESERVATION_TIMEOUT;
     loop {
         match restore_if_missing(session, dir).await {
-            Err(error) if is_api_error(&error, STREAM_NAME_EXIST_RESTORE_FAILED.err_code) => {
-                if Instant::now() >= deadline {
-                    return Err(
-                        error.context("the stream exists, or an earlier restore of it is still running")
-                    );
-                }
+            Err(error) if is_name_taken(&error) && Instant::now() < deadline => {
                 tokio::time::sleep(RESERVATION_POLL).await;
             }
             result => return result,

@@ -1,6 +1,8 @@
 //! What `doctor` suggests. A check cannot write a command of its own: it picks one that only reads, or one that comes
 //! with a statement of what it changes. None consumes, acknowledges or deletes messages.
 
+use crate::input::values::shell_quote;
+
 /// What to do about a finding.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Remedy {
@@ -140,7 +142,11 @@ impl Command {
         let Some((command, flags)) = template.split_once(" {}") else {
             return Some(format!("natterjack {template}"));
         };
-        let quoted = names.iter().map(|name| quote(name)).collect::<Vec<_>>().join(" ");
+        let quoted = names
+            .iter()
+            .map(|name| shell_quote(name))
+            .collect::<Vec<_>>()
+            .join(" ");
         // Quoting does not stop an argument from being parsed as a flag; only `--` does.
         Some(if names.iter().any(|name| name.starts_with('-')) {
             format!("natterjack {command}{flags} -- {quoted}")
@@ -148,27 +154,6 @@ impl Command {
             format!("natterjack {command} {quoted}{flags}")
         })
     }
-}
-
-/// Quotes `word` for a POSIX shell, if needed. Control characters are spelled out, since a terminal would act on them.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    if word.chars().all(is_plain) && !word.is_empty() && !word.starts_with('-') {
-        return word.to_owned();
-    }
-    let escape = |c: char| match c {
-        '\'' => r"'\''".to_owned(),
-        c if c.is_control() => {
-            let octal: Vec<String> = c
-                .to_string()
-                .bytes()
-                .map(|byte| format!("\\{byte:03o}"))
-                .collect();
-            format!("'\"$(printf '{}')\"'", octal.concat())
-        }
-        c => c.to_string(),
-    };
-    format!("'{}'", word.chars().map(escape).collect::<String>())
 }
 
 #[cfg(test)]

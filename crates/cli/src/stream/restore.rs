@@ -22,6 +22,7 @@ use super::{account_list, config, info, interest, is_internal, print, restored, 
 use crate::consumer::settings::is_nats_server;
 use crate::files;
 use crate::input::fields;
+use crate::input::values::shell_quote;
 use crate::permissions::Violation;
 use crate::session::{NoJetStream, Session, is_api_error, parse_response, validate_name};
 use crate::typed::{from_value, lenient};
@@ -142,8 +143,8 @@ impl Backup {
             return error;
         }
         error.context(format!(
-            "an earlier restore has the name; if that was interrupted, run `natterjack stream rm '{}' --force`",
-            self.name
+            "an earlier restore has the name; if that was interrupted, run `natterjack stream rm {} --force`",
+            shell_quote(&self.name)
         ))
     }
 

@@ -108,6 +108,7 @@ fn a_restore_outlasts_the_timeout_of_a_request_between_servers() -> Outcome {
             let is_elected = || async { Ok((elections()? > before).then_some(())) };
             eventually("a leader of the restored stream", limit, is_elected).await?;
             disks.iter().try_for_each(StallingDisk::stall)?;
+            // Longer than a request between servers may take.
             tokio::time::sleep(Duration::from_secs(6)).await;
             disks.iter().try_for_each(StallingDisk::resume)
         };
